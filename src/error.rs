@@ -19,6 +19,7 @@ use crate::error::phrases::{
 #[doc(inline)]
 pub use crate::proto::lease::Loss;
 use crate::proto::lease::{HandedOverError, Holder, Key, KeyError, TtlError};
+use crate::proto::membership::foreign_views::Conflict;
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::node::message::ViewId;
 
@@ -247,6 +248,13 @@ pub enum Error {
         /// A node of the other cluster.
         second: Arc<str>,
     },
+    /// Too few nodes serve the view that was found, and a server has a view with other members.
+    /// Either may be the current one, so a bootstrap could create a second cluster.
+    #[error("the servers disagree about the cluster's members: {detail}")]
+    ConflictingViews {
+        /// The server, the members of its view, and how to proceed.
+        detail: String,
+    },
     /// A node's server cannot be used, for example because it is a replica or rejects the login.
     #[error(fmt = unusable)]
     Node(#[source] NodeCause),
@@ -304,6 +312,15 @@ pub enum Error {
         "the router belongs to the process that this one was forked from: create one after the fork"
     )]
     Forked,
+}
+
+#[doc(hidden)]
+impl From<Conflict> for Error {
+    fn from(conflict: Conflict) -> Self {
+        Self::ConflictingViews {
+            detail: conflict.to_string(),
+        }
+    }
 }
 
 impl From<TopologyError> for Error {
@@ -531,6 +548,12 @@ mod tests {
                 false,
             ),
             (
+                Error::ConflictingViews {
+                    detail: "node a".into(),
+                },
+                false,
+            ),
+            (
                 Error::TwoClusters {
                     first: "a".into(),
                     second: "b".into(),
@@ -583,6 +606,7 @@ mod tests {
                 | Error::MaxHold { .. }
                 | Error::SameServer { .. }
                 | Error::TwoClusters { .. }
+                | Error::ConflictingViews { .. }
                 | Error::Node(_)
                 | Error::Key(_)
                 | Error::Duplicate { .. }

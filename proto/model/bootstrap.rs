@@ -22,6 +22,7 @@ use ringlock_proto::time::Instant;
 use crate::cluster::{Plan, home, home_of, member, name};
 use crate::cow::Shared;
 use crate::faults::{self, ask};
+use crate::lowered_epochs::earlier_view;
 use crate::properties::{Claim, Seen};
 use crate::scenario::{Change, Mutant, Source, at, span, starter_clock};
 use crate::world::{Explored, World};
@@ -82,7 +83,7 @@ fn in_order(servers: &Range<usize>) -> impl Iterator<Item = usize> + use<> {
 }
 
 /// The latest view that any of the servers serves or has stored.
-fn latest_document<'a>(tables: impl Iterator<Item = &'a LockTable>) -> Option<View> {
+pub(crate) fn latest_document<'a>(tables: impl Iterator<Item = &'a LockTable>) -> Option<View> {
     let views = tables.filter_map(|table| {
         let Reply::Document(document) = ask(table, at(0), &Request::Document) else {
             return None;
@@ -121,16 +122,13 @@ impl Explored {
 
     /// Derives a starter's goal from the servers that it knows; `None` if it has nothing to do.
     fn goal(&self, world: &World, who: usize) -> Option<(Goal, Range<usize>)> {
-        let newest = |servers: Range<usize>| {
-            let reachable = servers.filter(|it| !self.scenario.hidden_from_starters.contains(it));
-            let served = reachable.filter_map(|home| faults::served(&world.nodes[home]));
-            served.max().map(|id| self.library.find(id))
-        };
         let (plan, names_all_nodes) = match self.source(who) {
             Source::Memory => {
                 // A router remembers the newest view, whether or not a node still serves it.
-                return self.restart_goal(world, world.decided.last()?, span(0));
+                let view = self.preferred_view(world, world.decided.last()?);
+                return self.restart_goal(world, &view, span(0));
             }
+            Source::EarlierCluster => return self.restart_goal(world, &earlier_view(), span(0)),
             Source::Force(plan) => {
                 // F1: where the abandoned nodes return, they have been emptied.
                 let is_empty = |home: usize| faults::status(&world.nodes[home]).nonce.is_none();
@@ -148,6 +146,21 @@ impl Explored {
             }
             Source::File(plan) => (plan, true),
             Source::Urls(plan) => (plan, false),
+        };
+        self.configured_goal(world, plan, names_all_nodes)
+    }
+
+    /// Returns the goal of a new process whose file or URLs describe `plan`.
+    fn configured_goal(
+        &self,
+        world: &World,
+        plan: Plan,
+        names_all_nodes: bool,
+    ) -> Option<(Goal, Range<usize>)> {
+        let newest = |servers: Range<usize>| {
+            let reachable = servers.filter(|it| !self.scenario.hidden_from_starters.contains(it));
+            let served = reachable.filter_map(|home| faults::served(&world.nodes[home]));
+            served.max().map(|id| self.library.find(id))
         };
         let min_wait = Goal::wait_for(&plan.topology());
         let restart = |view: &View| {
@@ -224,7 +237,11 @@ impl Explored {
         } else {
             view.len()
         };
-        Some((goal, first..first + count))
+        let servers = first..first + count;
+        Some((
+            self.covering_foreign_views(world, goal, servers.clone())?,
+            servers,
+        ))
     }
 
     /// Shortens the wait of `goal`, which follows `view`, if the scenario's mutant does.

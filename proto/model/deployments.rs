@@ -118,7 +118,7 @@ pub(crate) const UNANNOUNCED: Scenario = Scenario {
     ..FAILBACK
 };
 
-const ONE_NODE: Plan = Plan {
+pub(crate) const ONE_NODE: Plan = Plan {
     nodes: (0, 1),
     replicas: 1,
     max_ttl: 1,

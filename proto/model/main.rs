@@ -27,6 +27,7 @@
 //! - `transfer`, `transferred`: lease handover, and its scenarios
 //! - `restarts`: rolling restarts
 //! - `sealed`: nodes that are sealed before a restart
+//! - `lowered_epochs`: scenarios in which a view from before a total data loss reappears
 //! - `sealers`: concurrent seals (a separate model)
 //! - `wait_queue`: the order of waiting processes (a separate model)
 //! - `grace`: scenarios in which a key stays locked for a while after a lapse
@@ -57,6 +58,7 @@ mod forgotten;
 mod grace;
 mod lease;
 mod losses;
+mod lowered_epochs;
 mod mid_extend;
 mod missed_changes;
 mod mutants;

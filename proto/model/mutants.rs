@@ -30,6 +30,7 @@ use crate::losses::{
     FORCE_OR_RESTART, LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT,
     OWNER_LOST, REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
 };
+use crate::lowered_epochs::{EARLIER_SNAPSHOT, RESUMED_WITH_FEWER_NODES, RESUMED_WITH_SHORTER_TTL};
 use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
 use crate::missed_changes::{FORCED_AFTER_MISSED_CHANGE, MISSED_CHANGE};
 use crate::pipelined::{PARTS, PARTS_VIEWS};
@@ -248,6 +249,9 @@ each_is_caught! { Mutant;
     with_the_epoch_of_slow_clocks: SlowestClock in SLOW_CLOCKS,
     with_joining_nodes_left_running: JoiningNodesIgnored in LOST_IN_CHANGE,
     with_an_accepted_change_ignored: JoiningNodesIgnored in LOST_AFTER_CHANGE,
+    with_a_foreign_ttl_ignored: ForeignViewIgnored in RESUMED_WITH_SHORTER_TTL,
+    with_foreign_members_ignored: ForeignViewIgnored in RESUMED_WITH_FEWER_NODES,
+    with_the_higher_epoch_preferred: HigherEpochPreferred in EARLIER_SNAPSHOT,
     with_an_unreachable_node_ignored: UnreachableNodesIgnored in MISSED_CHANGE,
     with_a_force_that_ignores_a_stored_view: StoredViewIgnored in FORCED_AFTER_MISSED_CHANGE,
     with_a_force_and_a_restart_in_any_order: AddedNodesAdoptFirst in FORCE_OR_RESTART,

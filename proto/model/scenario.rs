@@ -31,6 +31,8 @@ pub(crate) enum Loss {
     Wipe,
     /// Another incarnation, with or without its entries.
     Restart,
+    /// The server loads a snapshot of an earlier cluster, which had a higher epoch.
+    EarlierCluster,
     /// A new incarnation with an older copy of the state. Connections stay open, and the server
     /// executes requests as if nothing had happened.
     Resync,
@@ -101,6 +103,8 @@ pub(crate) enum Aim {
 pub(crate) enum Source {
     /// A router that remembers the newest view.
     Memory,
+    /// A router that was paused while the cluster was recreated at a lower epoch.
+    EarlierCluster,
     /// A configuration file.
     File(Plan),
     /// A list of URLs.
@@ -485,6 +489,10 @@ pub(crate) enum Mutant {
     JoiningNodesIgnored,
     /// A process restarts a view without a reply from the configured nodes outside it.
     UnreachableNodesIgnored,
+    /// A bootstrap ignores views with another cluster name and a lower epoch.
+    ForeignViewIgnored,
+    /// A process continues from the stored view with the highest epoch, whatever its cluster.
+    HigherEpochPreferred,
 }
 
 /// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a wait, even

@@ -9,6 +9,7 @@ use crate::client::{Client, Op};
 use crate::cluster::{SECOND_NONCE, key};
 use crate::cow::Shared;
 use crate::faults;
+use crate::lowered_epochs::earlier_snapshot;
 use crate::network::{Address, Body, Kind, Message};
 use crate::outcomes::Context;
 use crate::pipeline::{self, Advance};
@@ -286,6 +287,7 @@ impl Explored {
                     table.delete(&key());
                 }
             }),
+            Some(Loss::EarlierCluster) => world.nodes[to] = Shared::new(earlier_snapshot()),
             Some(Loss::Resync) => world.nodes[to] = faults::resynced(self, to),
             Some(Loss::Evict) => world.nodes[to].update(|table| {
                 table.delete(&key());

@@ -408,7 +408,7 @@ impl Explored {
                 {
                     acts.push(Act::Lose(to, Entries::Gone));
                 }
-                Some(Loss::Failover | Loss::Replacement | Loss::Durable)
+                Some(Loss::Failover | Loss::Replacement | Loss::Durable | Loss::EarlierCluster)
                     if world.losses < scenario.losses && is_losable && faults::serves(table, 1) =>
                 {
                     acts.push(Act::Lose(to, Entries::Gone));

@@ -5,6 +5,7 @@ pub mod bootstrap;
 pub mod change_order;
 pub mod cluster_name;
 pub mod data_loss;
+pub mod foreign_views;
 pub mod former_primary;
 pub mod identity;
 pub mod labels;

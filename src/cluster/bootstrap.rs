@@ -19,7 +19,6 @@ use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
 use crate::proto::membership::identity::stored_view;
-use crate::proto::membership::recovery::RestartObstacle;
 use crate::proto::membership::topology::Node;
 use crate::proto::membership::transition::adopt;
 use crate::proto::membership::view::View;
@@ -50,8 +49,6 @@ pub(crate) enum Outcome {
     Interrupted,
     /// A server refuses a request.
     Refused(NodeCause),
-    /// The cluster may still run elsewhere.
-    NeedsOperator(RestartObstacle),
 }
 
 /// Describes who is waiting for a bootstrap.

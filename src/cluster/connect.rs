@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome, RETRY_DELAY};
 use crate::cluster::config_check;
+use crate::cluster::documents::foreign_views;
 use crate::cluster::driver;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::options::ConnectOptions;
@@ -20,8 +21,9 @@ use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::identity::{has_left, keeps_address, vouches_for};
 use crate::proto::membership::loss_waits::waits_after_loss;
+use crate::proto::membership::missed_change::may_be_outdated;
 use crate::proto::membership::quarantine_record::QuarantineRecord;
-use crate::proto::membership::recovery::{RestartObstacle, VoteOutlook, vote_outlook};
+use crate::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeErrorKind, NodeStatus};
@@ -49,6 +51,8 @@ enum Round {
     /// A bootstrap has ended without a view, or the configuration was adapted.
     Changed,
     Refused(NodeCause),
+    /// The servers have conflicting views, possibly only because one has just adopted a new view.
+    Conflict(Error),
     /// Too few nodes answer. `answered` of them do.
     Silent {
         answered: usize,
@@ -85,6 +89,7 @@ pub(crate) async fn establish(
                 answered: 0,
                 causes: vec![cause],
             }),
+            error @ Error::ConflictingViews { .. } => Ok(Round::Conflict(error)),
             error => Err(error),
         });
         let error = match round? {
@@ -101,6 +106,10 @@ pub(crate) async fn establish(
             Round::Refused(cause) if cause.is_evicting() => return Err(Error::Node(cause)),
             Round::Refused(cause) if is_permanent(&cause) => return Err(Error::InitRefused(cause)),
             Round::Refused(cause) => Some(Error::InitRefused(cause)),
+            Round::Conflict(error) if std::mem::replace(&mut tolerance.saw_conflict, true) => {
+                return Err(error);
+            }
+            Round::Conflict(_) => None,
             Round::Silent { causes, .. } if causes.is_empty() => Some(Error::Uninitialised {
                 detail: "another router is bootstrapping it and has not finished".into(),
             }),
@@ -222,7 +231,7 @@ async fn restart_as_configured(
 ) -> Result<Option<Round>, Error> {
     let seeds = registry.seeds();
     let topology = with_stored_addresses(options.topology.clone(), stored, &seeds);
-    let Some(goal) = options.on_mismatch.and(Goal::configured(stored, topology)) else {
+    let Some(mut goal) = options.on_mismatch.and(Goal::configured(stored, topology)) else {
         return Ok(None);
     };
     let snapshot = ClusterSnapshot::poll_all(&seeds).await;
@@ -231,6 +240,7 @@ async fn restart_as_configured(
     let Some(statuses) = snapshot.complete().filter(|_| is_unchanged) else {
         return Ok(Some(Round::Changed));
     };
+    goal.cover(&foreign_views(stored, &snapshot, None).await?, &[])?;
     let round = start(options, goal, registry, statuses).await?;
     if let Round::Connected(view, _) = &round {
         config_check::report_override(stored, view);
@@ -265,7 +275,7 @@ async fn start(
     Ok(match outcome {
         Outcome::Started(view) => Round::Connected(view, seeds),
         Outcome::Refused(cause) => Round::Refused(cause),
-        Outcome::Interrupted | Outcome::NeedsOperator(_) => Round::Changed,
+        Outcome::Interrupted => Round::Changed,
     })
 }
 
@@ -318,40 +328,59 @@ async fn join(
             known = stored;
             continue;
         }
-        // T10: once connected, this router would bootstrap `known`. A `force` makes this check
-        // later, when it knows which nodes are abandoned.
-        let others = snapshot.possible_members(&known, registry.seeds());
-        if !options.accepts_stored_view && others.iter().any(|it| seeds.status(&it.name).is_none())
-        {
-            return Ok(Round::silent(seeds));
-        }
-        // A retired node serves the view that it left in, which may be long outdated.
-        let is_served = snapshot.newest().is_some() || seeds.newest().is_some() && !must_restart;
-        if !is_served && !options.accepts_stored_view {
-            // A configured node that does not answer may serve a later view.
-            let is_incomplete = |it: &&ClusterSnapshot<'_>| it.complete().is_none();
-            if let Some(silent) = [snapshot, seeds].into_iter().find(is_incomplete) {
-                return Ok(Round::silent(silent));
-            }
-            if options.init == Init::Never {
-                let detail = MAY_NOT_RESTART.into();
-                return Err(Error::Uninitialised { detail });
-            }
-            // A file that names a retired node is older than the view.
-            if must_restart
-                && seeds.newest().is_none()
-                && retired_count(seeds, &known) == 0
-                && let Some(round) = restart_as_configured(options, &known, registry).await?
-            {
-                return Ok(round);
-            }
-        }
-        if must_restart && options.init != Init::Never {
-            return join_by_restart(options, known, registry, snapshot).await;
-        }
-        driver::catch_up(&known, &handles, snapshot);
-        return Ok(Round::Connected(Box::new(known), handles));
+        return join_latest(options, known, snapshot, seeds, registry).await;
     }
+}
+
+/// Joins or bootstraps the cluster of `known`, the latest view that `members` or `seeds` lead to.
+async fn join_latest(
+    options: &ConnectOptions,
+    known: View,
+    members: &ClusterSnapshot<'_>,
+    seeds: &ClusterSnapshot<'_>,
+    registry: &NodeRegistry,
+) -> Result<Round, Error> {
+    let status = |name: &str| members.status(name);
+    let must_restart = vote_outlook(&known, status) == VoteOutlook::NeedsBootstrap;
+    // T10: once connected, this router would bootstrap `known`. A `force` makes this check
+    // later, when it knows which nodes are abandoned.
+    let others = members.possible_members(&known, registry.seeds());
+    if !options.accepts_stored_view && others.iter().any(|it| seeds.status(&it.name).is_none()) {
+        return Ok(Round::silent(seeds));
+    }
+    // A retired node serves the view that it left in, which may be long outdated.
+    let is_served = members.newest().is_some() || seeds.newest().is_some() && !must_restart;
+    if !is_served && !options.accepts_stored_view {
+        // A configured node that does not answer may serve a later view.
+        let is_incomplete = |it: &&ClusterSnapshot<'_>| it.complete().is_none();
+        if let Some(silent) = [members, seeds].into_iter().find(is_incomplete) {
+            return Ok(Round::silent(silent));
+        }
+        if options.init == Init::Never {
+            let detail = MAY_NOT_RESTART.into();
+            return Err(Error::Uninitialised { detail });
+        }
+        // A file that names a retired node is older than the view.
+        if must_restart
+            && seeds.newest().is_none()
+            && retired_count(seeds, &known) == 0
+            && let Some(round) = restart_as_configured(options, &known, registry).await?
+        {
+            return Ok(round);
+        }
+    }
+    if must_restart && options.init != Init::Never {
+        return join_by_restart(options, known, registry, members, seeds).await;
+    }
+    // T11: a router cannot leave `known` for a view with a lower epoch, so it must not connect.
+    if !options.accepts_stored_view && (must_restart || may_be_outdated(&known, status)) {
+        foreign_views(&known, members, Some(seeds))
+            .await?
+            .check(known.members())?;
+    }
+    let handles = registry.members_to_ask(&known)?;
+    driver::catch_up(&known, &handles, members);
+    Ok(Round::Connected(Box::new(known), handles))
 }
 
 async fn join_by_restart(
@@ -359,14 +388,16 @@ async fn join_by_restart(
     known: View,
     registry: &NodeRegistry,
     members: &ClusterSnapshot<'_>,
+    seeds: &ClusterSnapshot<'_>,
 ) -> Result<Round, Error> {
-    let may_be_outdated = !members
+    let may_be_snapshot = !members
         .answers()
         .any(|(_, status)| vouches_for(status, &known));
-    if may_be_outdated {
+    if may_be_snapshot {
         config_check::refuse_divergence(&known, &registry.seeds())?;
     }
-    let mut goal = options.restart_goal(&known, may_be_outdated);
+    let mut goal = options.restart_goal(&known, may_be_snapshot);
+    goal.cover(&foreign_views(&known, members, Some(seeds)).await?, &[])?;
     // URLs cannot say whether a node is durable.
     if options.on_mismatch.is_none()
         && waits_after_loss(&known)
@@ -389,8 +420,6 @@ async fn join_by_restart(
         }
         Outcome::Refused(cause) => Round::Refused(cause),
         Outcome::Interrupted => Round::Changed,
-        // An acquire returns the reason.
-        Outcome::NeedsOperator(_) => Round::Connected(Box::new(known), handles),
     })
 }
 
@@ -415,12 +444,7 @@ pub(crate) async fn restart(
     let Some(statuses) = snapshot.check()?.complete().filter(|_| is_lost) else {
         return Ok(Outcome::Interrupted);
     };
-    if let Some(node) = snapshot.member_of_other_cluster(view).await {
-        return Ok(Outcome::NeedsOperator(RestartObstacle::Foreign(node)));
-    }
-    if let Some(stored) = snapshot.stored_view().await? {
-        goal.cover(&stored);
-    }
+    goal.cover(&foreign_views(view, &snapshot, None).await?, &[])?;
     // T6: of a joint view the old topology is restarted, and the joining nodes are stopped too.
     bootstrap::run(goal, handles, statuses, registry, caller, drop).await
 }
@@ -437,6 +461,8 @@ struct Tolerance {
     reported_at: Option<Instant>,
     /// When to log a warning.
     warn_at: Option<Instant>,
+    /// Whether a round has found conflicting views. The second such round fails the connect.
+    saw_conflict: bool,
 }
 
 impl Tolerance {
@@ -445,6 +471,7 @@ impl Tolerance {
             left: StallAwareTimeout::new(options.connect_timeout),
             reported_at: None,
             warn_at: None,
+            saw_conflict: false,
         }
     }
 

@@ -5,11 +5,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::clock;
+use crate::cluster::documents::foreign_views;
 use crate::cluster::failover::{Stop, stop_former_primaries};
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::Error;
+use crate::proto::membership::foreign_views::ForeignViews;
 use crate::proto::membership::identity::is_listed;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::NodeState;
@@ -74,6 +76,26 @@ pub(crate) async fn ask_other_nodes(
     // the configuration that says which cluster is this router's.
     let is_own = later.cluster() == view.cluster() || others.len() == configured;
     (later.id().epoch > view.id().epoch && is_own).then_some(later)
+}
+
+/// Returns the foreign views that a connected router must respect (T11). Until its view has been
+/// confirmed, those include the views on configured nodes outside it.
+pub(crate) async fn foreign_views_near(
+    view_nodes: &ViewNodes,
+    members: &ClusterSnapshot<'_>,
+    registry: &NodeRegistry,
+) -> Result<ForeignViews, Error> {
+    let view = &view_nodes.view;
+    if view_nodes.confirmations.was_ever_confirmed(view) {
+        return foreign_views(view, members, None).await;
+    }
+    let others = members.possible_members(view, registry.seeds());
+    foreign_views(
+        view,
+        members,
+        Some(&ClusterSnapshot::poll_all(&others).await),
+    )
+    .await
 }
 
 /// Stops the former primaries before a router that does not bootstrap quarantines a member: a

@@ -24,7 +24,7 @@
 //! | a node has a newer view | switch to that view | G10, B6 |
 //! | the cluster was recreated, but not at a higher epoch | propose a higher epoch | V5 |
 //! | a joining node denies this router's user | roll back the change | P5 |
-//! | half or more lost their data, and all members respond | bootstrap, if allowed | B8, T6 |
+//! | half or more lost their data, and all members respond | bootstrap, if allowed | B8, T6, T11 |
 //! | any other | execute the next step of the [`Transition`] | M1, M2, V3, B16 |
 //!
 //! In the last row, a member that lost its data goes through these steps:
@@ -69,7 +69,9 @@ use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer::Vote;
-use crate::cluster::recheck::{Found, ask_other_nodes, before_quarantine, check_members};
+use crate::cluster::recheck::{
+    Found, ask_other_nodes, before_quarantine, check_members, foreign_views_near,
+};
 use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
@@ -80,10 +82,10 @@ use crate::cluster::timing::{
 use crate::cluster::{connect, driver, locked_out, observations, proposer};
 use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
+use crate::proto::membership::bootstrap;
+use crate::proto::membership::foreign_views::ForeignViews;
 use crate::proto::membership::loss_waits::waits_after_loss;
-use crate::proto::membership::recovery::{
-    BOOTSTRAP_EPOCH_GAP, RestartObstacle, VoteOutlook, vote_outlook,
-};
+use crate::proto::membership::recovery::{BOOTSTRAP_EPOCH_GAP, VoteOutlook, vote_outlook};
 use crate::proto::membership::transition::{Action, Goal, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
@@ -112,9 +114,6 @@ struct Reconciler {
     start: JoinSet<Result<Outcome, Error>>,
     /// The earliest time for the next bootstrap, set when one fails.
     start_at: Instant,
-    /// A view that must not be bootstrapped because its cluster may still run elsewhere (T6), and
-    /// the reason.
-    bootstrap_obstacle: Option<(ViewId, RestartObstacle)>,
     /// When the bootstrap's wait is expected to end. Written by the bootstrap task, and used only
     /// in error reports.
     due: Arc<Mutex<Option<Instant>>>,
@@ -151,7 +150,6 @@ impl Reconciler {
             proposal_timer: ProposalTimer::default(),
             start: JoinSet::new(),
             start_at: Instant::default(),
-            bootstrap_obstacle: None,
             due: Arc::default(),
             announced: Vec::new(),
         }
@@ -272,12 +270,6 @@ impl Reconciler {
             Ok(Ok(Outcome::Refused(cause))) => {
                 return self.on_bootstrap_end(Ok(Err(Error::InitRefused(cause))));
             }
-            Ok(Ok(Outcome::NeedsOperator(obstacle))) => {
-                // T6: a bootstrap could create a second cluster that grants the same keys. Remember
-                // the obstacle, so that later checks of this view do not try again.
-                self.bootstrap_obstacle =
-                    self.view_nodes().map(|nodes| (nodes.view.id(), obstacle));
-            }
             Ok(Err(error)) => {
                 events::first_start_failed(&error);
                 if let (Error::InitRefused(cause), Some(view_nodes)) = (&error, self.view_nodes())
@@ -358,27 +350,25 @@ impl Reconciler {
         if let Some(view) = locked_out::roll_back(view_nodes).await? {
             return self.distribute(view_nodes, view);
         }
-        match self.assess_recovery(view_nodes, &snapshot) {
-            // T1: the bootstrap needs its own nonce on every member. Quarantining a member here
-            // could replace that nonce and make the bootstrap repeat its work.
-            VoteOutlook::NeedsBootstrap if self.options.init != Init::Never => {
-                Ok(self.await_quick_bootstrap(&view_nodes.view).await)
-            }
-            // T5: no node serves this view, so it may come from an old snapshot. A quarantine would
-            // record the view on the server (T2), and other processes would then trust it.
-            _ if self.options.accepts_stored_view && snapshot.newest().is_none() => {
-                Ok(NextStep::default())
-            }
-            _ => {
-                // T9: stop former primaries first. A later bootstrap counts the time in quarantine
-                // toward its wait, which is only safe if they granted nothing during that time.
-                if let Some(later) = before_quarantine(view_nodes, &snapshot).await {
-                    return self.follow(later);
-                }
-                observations::announce_waits(transition, &mut self.announced);
-                self.step_transition(view_nodes, transition).await
-            }
+        let foreign = foreign_views_near(view_nodes, &snapshot, &self.registry).await?;
+        // T1: the bootstrap needs its own nonce on every member. Quarantining a member here could
+        // replace that nonce and make the bootstrap repeat its work.
+        if self.assess_recovery(view_nodes, &snapshot, &foreign) {
+            return Ok(self.await_quick_bootstrap(&view_nodes.view).await);
         }
+        // T5: no node serves this view, so it may come from an old snapshot. A quarantine would
+        // record the view on the server (T2), and other processes would then trust it.
+        if self.options.accepts_stored_view && snapshot.newest().is_none() {
+            return Ok(NextStep::default());
+        }
+        // T9: stop former primaries first. A later bootstrap counts the time in quarantine toward
+        // its wait, which is only safe if they granted nothing during that time.
+        if let Some(later) = before_quarantine(view_nodes, &snapshot).await {
+            return self.follow(later);
+        }
+        transition.set_foreign_views(foreign);
+        observations::announce_waits(transition, &mut self.announced);
+        self.step_transition(view_nodes, transition).await
     }
 
     /// Waits briefly for a bootstrap that has no quarantine wait (A1), so that even a
@@ -416,44 +406,46 @@ impl Reconciler {
         Ok(next_step)
     }
 
-    /// Returns whether the cluster can recover by a vote. If it cannot vote, records the reason for
-    /// callers' errors, and starts a bootstrap if one is needed and allowed.
+    /// If the cluster cannot vote, records the reason for callers' errors, and starts a bootstrap if
+    /// one is needed and allowed. Returns true in that last case.
     fn assess_recovery(
         &mut self,
         view_nodes: &ViewNodes,
         snapshot: &ClusterSnapshot<'_>,
-    ) -> VoteOutlook {
-        let vote_outlook = vote_outlook(&view_nodes.view, |name| snapshot.status(name));
-        let why = match &vote_outlook {
+        foreign: &ForeignViews,
+    ) -> bool {
+        let why = match vote_outlook(&view_nodes.view, |name| snapshot.status(name)) {
             VoteOutlook::Votes if snapshot.can_vote(&view_nodes.view) => None,
             VoteOutlook::Votes => Some(KeptOut::TooFewAnswer),
             // T6: an unreachable member may still grant locks or know a newer view, so a bootstrap
             // must wait for it.
-            VoteOutlook::Awaits(nodes) => Some(KeptOut::Awaits {
-                nodes: nodes.clone(),
-            }),
-            VoteOutlook::NeedsForce(obstacle) => Some(KeptOut::needs_force(obstacle)),
-            VoteOutlook::NeedsBootstrap if self.options.init == Init::Never => {
-                Some(KeptOut::needs_init())
+            VoteOutlook::Awaits(nodes) => Some(KeptOut::Awaits { nodes }),
+            VoteOutlook::NeedsForce(obstacle) => Some(KeptOut::needs_force(&obstacle)),
+            VoteOutlook::NeedsBootstrap => {
+                let mut goal = self.options.goal_after_loss(view_nodes);
+                Some(match goal.cover(foreign, &[]) {
+                    Err(conflict) => KeptOut::NeedsForce {
+                        reason: conflict.to_string(),
+                    },
+                    Ok(()) if self.options.init == Init::Never => KeptOut::needs_init(),
+                    Ok(()) => {
+                        self.spawn_bootstrap(view_nodes, goal);
+                        KeptOut::StartsAnew { remaining: None }
+                    }
+                })
             }
-            VoteOutlook::NeedsBootstrap => Some(match &self.bootstrap_obstacle {
-                Some((view, why)) if *view == view_nodes.view.id() => KeptOut::needs_force(why),
-                _ => {
-                    self.spawn_bootstrap(view_nodes);
-                    KeptOut::StartsAnew { remaining: None }
-                }
-            }),
         };
+        let is_bootstrapping = matches!(why, Some(KeptOut::StartsAnew { .. }));
         let due = *self.due.lock();
         view_nodes.set_outlook(why.map(|why| Outlook { why, due }));
-        vote_outlook
+        is_bootstrapping
     }
 
     /// Spawns a bootstrap, unless one is running or has just failed.
     ///
     /// Called when half or more of the members lost their data and all members respond (B8). The
     /// new epoch is above this router's, so that fencing tokens keep increasing (T4).
-    fn spawn_bootstrap(&mut self, view_nodes: &ViewNodes) {
+    fn spawn_bootstrap(&mut self, view_nodes: &ViewNodes, goal: bootstrap::Goal) {
         debug_assert!(self.start.len() <= 1, "one bootstrap at a time");
         if !self.start.is_empty() || clock::now() < self.start_at {
             return;
@@ -465,7 +457,6 @@ impl Reconciler {
                 *due.lock() = Some(clock::now() + *remaining);
             }
         });
-        let goal = self.options.goal_after_loss(view_nodes);
         let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
         let registry = Arc::clone(&self.registry);
         // The wait can last `max_ttl + view_lease` (T3). Use a separate task, so that callers still

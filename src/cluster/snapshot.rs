@@ -7,11 +7,12 @@ use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::fan_out::{STEP_TIMEOUT, gather, send_all};
+use crate::cluster::documents::stored_views;
+use crate::cluster::fan_out::{STEP_TIMEOUT, gather};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
-use crate::proto::membership::identity::{identify, is_listed, stored_view, supersedes};
+use crate::proto::membership::identity::{identify, is_listed, supersedes};
 use crate::proto::membership::missed_change::{may_be_outdated, may_have_joined, prefers_stored};
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::view::View;
@@ -269,29 +270,7 @@ impl<'p> ClusterSnapshot<'p> {
     /// # Errors
     /// [`TopologyError::Form`]: a document has a newer format version.
     pub(crate) async fn stored_view(&self) -> Result<Option<View>, Error> {
-        let has_state =
-            |(_, status): &(_, &NodeStatus)| status.nonce.is_some() && status.served().is_none();
-        let stopped: Vec<_> = self.answers().filter(has_state).collect();
-        let requests = stopped
-            .iter()
-            .map(|(handle, _)| ((*handle).clone(), Request::Document));
-        let answers = send_all(requests.collect::<Vec<_>>()).await;
-        let mut views = Vec::new();
-        for ((handle, _), answer) in stopped.into_iter().zip(answers) {
-            match answer {
-                Ok(Reply::Document(Some(document))) => match stored_view(&document) {
-                    Ok(view) => views.push(view),
-                    Err(error @ TopologyError::Form { .. }) => return Err(error.into()),
-                    Err(error) => events::unreadable(&handle.name, &error),
-                },
-                Ok(_) => {}
-                // Without the document, this server could become a smaller cluster (T5).
-                Err(error) => {
-                    let (node, cause) = (Arc::clone(&handle.name), Cause::Failed(error));
-                    return Err(Error::Node(NodeCause { node, cause }));
-                }
-            }
-        }
+        let views = stored_views(self).await?;
         Ok(views.into_iter().max_by_key(View::id))
     }
 
@@ -344,8 +323,9 @@ impl<'p> ClusterSnapshot<'p> {
         if self.can_vote(known) {
             return Ok(None);
         }
-        let stored = servers.stored_view().await?;
-        Ok(stored.filter(|stored| prefers_stored(known, stored, status)))
+        let stored = stored_views(servers).await?.into_iter();
+        let preferred = stored.filter(|stored| prefers_stored(known, stored, status));
+        Ok(preferred.max_by_key(View::id))
     }
 
     /// Returns the `configured` nodes that may have joined the cluster after `known` (T10). `self`
@@ -377,23 +357,6 @@ impl<'p> ClusterSnapshot<'p> {
                 && self.majority_belongs_to(&view, known)
             {
                 return Some(view);
-            }
-        }
-        None
-    }
-
-    /// Returns a node that serves another cluster, whose nodes outside `known` could go on
-    /// granting without it (T6).
-    pub(crate) async fn member_of_other_cluster(&self, known: &View) -> Option<String> {
-        for id in self.served().into_iter().filter(|&id| id != known.id()) {
-            let is_apart = |other: &View| {
-                let mut members = other.members();
-                other.cluster() != known.cluster()
-                    && members.any(|member| known.index_of(&member.name).is_none())
-            };
-            if self.fetch(id).await.as_ref().is_some_and(is_apart) {
-                let serving = self.answers().find(|(_, it)| it.served() == Some(id));
-                return serving.map(|(handle, _)| handle.name.to_string());
             }
         }
         None

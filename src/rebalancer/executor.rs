@@ -7,13 +7,14 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
+use crate::cluster::documents::foreign_views;
 use crate::cluster::driver::{self, Former};
 use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::error::NodeCause;
+use crate::error::{Error, NodeCause};
 use crate::proto::membership::transition::{Action, Goal, Obstacle, Transition, WaitReason};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::Nonce;
@@ -112,6 +113,12 @@ impl<'a> Executor<'a> {
                 continue;
             }
             driver::observe(&mut self.transition, &handles, &snapshot);
+            match foreign_views(&view, &snapshot, None).await {
+                Ok(foreign) => self.transition.set_foreign_views(foreign),
+                // The node has failed since the poll, which the next poll will show.
+                Err(Error::Node(cause)) => self.transition.on_refusal(&cause.node),
+                Err(error) => return Err(error.into()),
+            }
             if self.is_overtaken() {
                 return Err(self.stopped().await);
             }

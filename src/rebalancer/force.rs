@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, plan};
 use crate::clock;
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
+use crate::cluster::documents::foreign_views;
 use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
@@ -178,7 +179,7 @@ impl Rebalancer {
                 let nodes = vec![(cause.node.to_string(), Obstacle::Refuses)];
                 return Err(RebalanceError::Blocked { nodes });
             }
-            Outcome::Interrupted | Outcome::NeedsOperator(_) => {
+            Outcome::Interrupted => {
                 let snapshot = ClusterSnapshot::poll_all(&left).await;
                 check_all_replied(&left, &snapshot)?;
                 let view = snapshot.newest().unwrap_or(before.id());
@@ -265,6 +266,11 @@ impl Rebalancer {
         }
         let mut goal = Goal::force(&before, topology);
         goal.cover_configuration(&membership.options.topology);
+        let mut abandoned_nodes = membership.options.topology.nodes.clone();
+        abandoned_nodes.retain(|node| abandoned.contains(&node.name));
+        let foreign = foreign_views(&before, &snapshot, Some(&outside)).await?;
+        goal.cover(&foreign, &abandoned_nodes)
+            .map_err(Error::from)?;
         Ok(Assessment {
             goal,
             before,

@@ -162,6 +162,10 @@ impl Bootstrap {
     pub fn learn(&mut self, view: View) {
         let own = self.goal.requirements;
         if view.id().epoch <= own.epoch {
+            // T11: under another cluster name, the view may be the later one all the same.
+            if self.goal.known_view.as_ref().map(View::cluster) != Some(view.cluster()) {
+                self.merged.wait = self.merged.wait.max(Requirements::from_view(&view).wait);
+            }
             return;
         }
         self.merged = self.merged.merge(Requirements::from_view(&view));
@@ -200,7 +204,7 @@ impl Bootstrap {
         let own = self.goal.requirements;
         for (server, report) in self.servers.iter_mut().zip(reports) {
             // T5: the driver has read the views that were stored before the bootstrap began.
-            let is_outdated = server.has_later_record(&report.status, own.epoch) && !own.is_forced;
+            let is_outdated = server.has_later_record(&report.status, own) && !own.is_forced;
             if is_outdated || server.has_adopted(&report.status) {
                 self.stopped = Some(StopReason::Superseded);
             }
@@ -318,8 +322,8 @@ impl Bootstrap {
     /// may run on only some of these servers. That one needs this node too, so at most one of the
     /// two succeeds.
     ///
-    /// The other one may restart a remembered view with fewer nodes (T5). It may also be a `force`
-    /// that has abandoned the nodes which are now empty (F4).
+    /// The other one may restart a remembered or foreign view with fewer nodes (T5, T11). It may also
+    /// be a `force` that has abandoned the nodes which are now empty (F4).
     pub fn adopts_first(&self) -> Option<&str> {
         let (known, nodes) = (self.goal.known_view.as_ref()?, &self.goal.topology.nodes);
         let has_served = |name: &&str| {
@@ -328,9 +332,18 @@ impl Bootstrap {
                 .any(|it| it.name == *name && it.served_epoch > 0)
         };
         let names = nodes.iter().map(|node| node.name.as_str());
-        let has_grown = self.requirements().members < nodes.len();
+        let is_in_foreign_views = |name: &&str| {
+            let mut foreign = self.goal.foreign_views.iter();
+            foreign.all(|view| view.index_of(name).is_some())
+        };
+        let has_grown = self.requirements().members < nodes.len()
+            || !names.clone().all(|name| is_in_foreign_views(&name));
         let has_empty = !names.clone().all(|name| has_served(&name));
-        let mut remembered = names.filter(|name| known.index_of(name).is_some());
+        let mut remembered: Vec<_> = names
+            .filter(|name| known.index_of(name).is_some())
+            .collect();
+        remembered.sort_by_key(|name| !is_in_foreign_views(name));
+        let mut remembered = remembered.into_iter();
         let survivor = remembered
             .clone()
             .find(has_served)
@@ -383,8 +396,9 @@ impl Bootstrap {
             let Requirements { epoch, wait, .. } = required;
             required = Requirements { epoch, wait, ..own };
         }
-        let served = self.servers.iter().map(|server| server.served_epoch).max();
-        let served = served.unwrap_or_default();
+        let served = self.servers.iter().map(|server| server.served_epoch);
+        let foreign = self.goal.foreign_views.iter().map(|view| view.id().epoch);
+        let served = served.chain(foreign).max().unwrap_or_default();
         // T3: without the view of that epoch, its other members are unknown.
         let has_peers = served > required.epoch || required.members > 1;
         required.epoch = required.epoch.max(served);

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::membership::placeholder::{min_record_epoch, replaces};
 use crate::membership::quarantine_record::QuarantineRecord;
 use crate::membership::seal::same_lineage;
-use crate::membership::topology::TopologyError;
+use crate::membership::topology::{Node, TopologyError};
 use crate::membership::view::View;
 use crate::node::message::{NodeState, NodeStatus, ViewId};
 
@@ -91,10 +91,17 @@ pub fn keeps_address(stored: &str, in_use: &str) -> bool {
 /// `earlier` cannot be confirmed any more, even if it has another cluster's name: a bootstrap
 /// renames a cluster, and does not tell the nodes that have left it.
 pub fn supersedes(current: &View, earlier: &View) -> bool {
-    earlier.has_majority(|node| {
-        let address = &earlier.member(node).address;
-        current.members().any(|member| member.address == *address)
-    })
+    is_stopped_by(earlier, &current.members().cloned().collect::<Vec<_>>())
+}
+
+/// Returns true if `view` cannot be confirmed once `nodes` have stopped serving it.
+pub(super) fn is_stopped_by(view: &View, nodes: &[Node]) -> bool {
+    view.has_majority(|node| nodes.iter().any(|it| is_same_server(it, view.member(node))))
+}
+
+/// Compares members of different views by address, or by name if they have none.
+pub(super) fn is_same_server(one: &Node, other: &Node) -> bool {
+    one.address == other.address && (!one.address.is_empty() || one.name == other.name)
 }
 
 /// The evidence that a process has for trusting a node's alias.

@@ -5,7 +5,7 @@
 //! cluster runs on nodes that the old view does not name. A bootstrap or `force` of the old view
 //! would create a second cluster.
 
-use crate::membership::identity::is_listed;
+use crate::membership::identity::{identifies, is_listed, is_same_server, supersedes};
 use crate::membership::recovery::{VoteOutlook, vote_outlook};
 use crate::membership::topology::Node;
 use crate::membership::view::View;
@@ -40,11 +40,19 @@ pub fn prefers_stored<'s>(
     status: impl Fn(&str) -> Option<&'s NodeStatus>,
 ) -> bool {
     let needs_bootstrap = vote_outlook(view, &status) == VoteOutlook::NeedsBootstrap;
-    // A bootstrap renames its cluster, and does not tell the nodes that have left it.
-    let is_shared = |own: &Node| view.members().any(|it| it.address == own.address);
-    let is_same_cluster = stored.cluster() == view.cluster() || stored.members().any(is_shared);
+    let is_shared = |member: &Node| stored.members().any(|it| is_same_server(it, member));
+    let may_keep_view = |node| {
+        let member = view.member(node);
+        !is_shared(member) && status(&member.name).is_none_or(|it| identifies(view, node, it))
+    };
+    // T11: under another cluster name, `stored` may be the older view despite its epoch. Leaving
+    // `view` for it is safe only if too little of `view` remains to grant locks.
+    let may_leave = stored.cluster() == view.cluster()
+        || supersedes(stored, view)
+        || !view.indices().any(may_keep_view);
     stored.id().epoch > view.id().epoch
-        && (needs_bootstrap || is_same_cluster && may_be_outdated(view, status))
+        && may_leave
+        && (needs_bootstrap || may_be_outdated(view, &status))
 }
 
 /// Returns true if the configured node has the name or the address of `member`.

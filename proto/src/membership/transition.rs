@@ -42,6 +42,7 @@ use std::sync::Arc;
 use ringlock_ring::NodeIndex;
 
 use crate::membership::abort::TransitionStop;
+use crate::membership::foreign_views::ForeignViews;
 use crate::membership::observation::NodeObservation;
 pub use crate::membership::obstacle::Obstacle;
 pub use crate::membership::requests::{adopt, adopt_under, quarantine, seal};
@@ -127,6 +128,8 @@ pub struct Transition {
     /// An epoch that must be followed by a view with the same topology, either to invalidate the
     /// plans made for the epoch (P6) or because its fence counters are running out (B16).
     epoch_to_advance: Option<u32>,
+    /// The views with other cluster names that were found with the latest observations (T11).
+    foreign_views: ForeignViews,
 }
 
 impl Transition {
@@ -143,6 +146,7 @@ impl Transition {
             cut_off_at: None,
             stopped: None,
             epoch_to_advance: None,
+            foreign_views: ForeignViews::default(),
         }
     }
 

@@ -171,6 +171,9 @@ impl From<Error> for Failure {
                 .next("wait longer with --wait, or see who holds the permits with `ringlock locks --prefix`"),
             error if error.is_contention() => failure
                 .next("wait longer with --wait, or see who holds it with `ringlock locks --key KEY`"),
+            Error::ConflictingViews { .. } => failure.next(
+"before you empty a server, check that `ringlock status --nodes URL` shows no other member of its view as serving",
+),
             error if lacks_data(error) => failure.next(
                 "`ringlock status` shows how long the node waits; if no router runs that long, use `ringlock readmit --wait`",
             ),

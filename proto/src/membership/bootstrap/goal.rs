@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use crate::membership::data_loss::OnDataLoss;
+use crate::membership::foreign_views::{Conflict, ForeignViews};
 use crate::membership::loss_waits::{restart_wait, view_lease_among};
 use crate::membership::missed_change::is_same_node;
 use crate::membership::quarantine_record::Requirements;
 use crate::membership::shortfall::Shortfall;
-use crate::membership::topology::{PermitLimit, Topology};
+use crate::membership::topology::{Node, PermitLimit, Topology};
 use crate::membership::view::View;
 
 /// What a process wants to start, and what it knows about earlier locks.
@@ -24,6 +25,8 @@ pub struct Goal {
     pub is_unused: bool,
     /// The latest view that the process knows. Each quarantined server stores it.
     pub known_view: Option<View>,
+    /// The views with other cluster names that the goal [covers](Self::cover).
+    pub foreign_views: Vec<View>,
 }
 
 impl Goal {
@@ -43,6 +46,7 @@ impl Goal {
             names_all_nodes,
             is_unused,
             known_view: None,
+            foreign_views: Vec::new(),
         }
     }
 
@@ -76,16 +80,24 @@ impl Goal {
         }
     }
 
-    /// Covers the leases of a view that a server has `stored`, if that belongs to another cluster
-    /// than the known view (T3). The cluster may have been recreated while this process was paused,
-    /// under any epoch and with stricter settings.
-    pub fn cover(&mut self, stored: &View) {
-        let is_known = |known: &View| known.cluster() == stored.cluster();
-        if !self.known_view.as_ref().is_some_and(is_known) {
-            self.keep_waiting(stored.topology());
-            let wait = restart_wait(stored, Duration::ZERO);
-            self.requirements.wait = self.requirements.wait.max(wait);
+    /// Applies the times and permit limits of `foreign` views where they are stricter (T11).
+    /// `abandoned` lists the nodes outside the known view that a `force` may treat as stopped.
+    ///
+    /// # Errors
+    /// [`Conflict`]: this bootstrap would not stop the cluster of one of the views.
+    pub fn cover(&mut self, foreign: &ForeignViews, abandoned: &[Node]) -> Result<(), Conflict> {
+        let known = self.known_view.iter().flat_map(View::members);
+        let stopped = known.chain(&self.topology.nodes).chain(abandoned);
+        foreign.check(stopped)?;
+        for view in foreign.views() {
+            for topology in view.next().into_iter().chain([view.topology()]) {
+                self.keep_waiting(topology);
+                self.limit_permits(topology);
+            }
+            self.foreign_views.push(view.clone());
         }
+        self.requirements.wait = self.requirements.wait.max(foreign.wait());
+        Ok(())
     }
 
     /// Lowers each number of permits to the `configured` one. Where the goal's view may be
@@ -190,6 +202,7 @@ impl Goal {
             names_all_nodes: true,
             is_unused: false,
             known_view: Some(view.clone()),
+            foreign_views: Vec::new(),
         }
     }
 }

@@ -120,12 +120,15 @@ impl Server {
         is_new(status.serving, self.status.serving) || is_new(status.served(), self.status.served())
     }
 
-    /// Returns true if `status` shows that a process which knows of an epoch above `epoch` has
-    /// quarantined the server since the last observation.
-    pub(super) fn has_later_record(&self, status: &NodeStatus, epoch: u32) -> bool {
+    /// Returns true if `status` shows that a process which may know a later view has quarantined the
+    /// server since the last observation. A view with more members may be later despite its epoch
+    /// (T11).
+    pub(super) fn has_later_record(&self, status: &NodeStatus, own: Requirements) -> bool {
+        let is_later = |other: Requirements| {
+            other.epoch > own.epoch || other.epoch > 0 && other.members > own.members
+        };
         let record = QuarantineRecord::from_status(status);
-        status.nonce != self.status.nonce
-            && record.is_some_and(|record| record.requirements.epoch > epoch)
+        status.nonce != self.status.nonce && record.is_some_and(|it| is_later(it.requirements))
     }
 
     pub(super) fn observe(&mut self, now: Instant, report: Report, clock_epoch: u32) {

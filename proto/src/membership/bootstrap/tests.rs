@@ -6,6 +6,7 @@ mod servers;
 use self::servers::Servers;
 use super::*;
 use crate::membership::data_loss::OnDataLoss;
+use crate::membership::foreign_views::{ForeignViews, ServerView};
 use crate::membership::recovery::epoch_from_time;
 use crate::membership::topology::{PermitLimit, Topology};
 use crate::membership::transition::adopt;
@@ -428,9 +429,22 @@ fn a_stored_view_of_a_recreated_cluster_lengthens_the_wait() {
     for setting in [OnDataLoss::Wait, OnDataLoss::Continue] {
         let mut goal = Goal::restart(&view("old", setting, 3_000), Duration::ZERO);
         let before = goal.clone();
-        goal.cover(&view("old", OnDataLoss::Wait, 24_000));
+        let found = |name: &str| {
+            let stored = ServerView {
+                node: "a".into(),
+                status: NodeStatus {
+                    serving: None,
+                    nonce: Some("a".into()),
+                    stamped: None,
+                    incarnation: "run".into(),
+                },
+                view: view(name, OnDataLoss::Wait, 24_000),
+            };
+            ForeignViews::new(&view("old", setting, 3_000), [stored])
+        };
+        goal.cover(&found("old"), &[]).unwrap();
         assert_eq!(goal, before, "an earlier view of the same cluster");
-        goal.cover(&view("new", OnDataLoss::Wait, 24_000));
+        goal.cover(&found("new"), &[]).unwrap();
         assert_eq!(goal.requirements.wait, Duration::from_secs(24));
         assert_eq!(goal.topology.on_data_loss(), OnDataLoss::Wait);
     }

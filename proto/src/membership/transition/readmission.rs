@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
 
+use crate::membership::foreign_views::ForeignViews;
 use crate::membership::loss_waits::{exclusion_wait, expiry_wait};
 use crate::membership::placeholder::{excluded_at, min_record_epoch, placeholder, replaces};
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
@@ -54,6 +55,11 @@ impl Transition {
             .entry(name.into())
             .or_default()
             .was_stepped = true;
+    }
+
+    /// Records the views with other cluster names, whose requirements a quarantine must preserve.
+    pub fn set_foreign_views(&mut self, views: ForeignViews) {
+        self.foreign_views = views;
     }
 
     /// Cancels the seals of these members at once, instead of after `max_ttl` (M10). With a nonce,
@@ -214,10 +220,15 @@ impl Transition {
                 quarantine(status, unsealed(own, &fresh))
             }
             _ => {
-                let own = Requirements::from_view(&self.view);
+                let mut own = Requirements::from_view(&self.view);
+                own.wait = own.wait.max(self.foreign_views.wait());
                 let recorded = QuarantineRecord::from_status(status);
                 let required = recorded.map_or(own, |record| record.requirements.merge(own));
                 let nonce = QuarantineRecord::new(name, required).to_nonce(&fresh);
+                // T11: only the server's own view tells later processes about the conflict.
+                if self.foreign_views.has_conflict_on(name, &self.view) {
+                    return quarantine(status, nonce);
+                }
                 quarantine_with_view(status, nonce, &self.view)
             }
         }

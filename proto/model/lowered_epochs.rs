@@ -1,0 +1,106 @@
+//! Scenarios in which the cluster was recreated at a lower epoch, and a view from before reappears.
+//!
+//! The first view of each scenario is that of the recreated cluster.
+
+use std::ops::Range;
+
+use ringlock_proto::membership::bootstrap::Goal;
+use ringlock_proto::membership::foreign_views::{ForeignViews, ServerView};
+use ringlock_proto::membership::missed_change::prefers_stored;
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::lock_table::LockTable;
+
+use crate::bootstrap::latest_document;
+use crate::cluster::{home_of, name};
+use crate::deployments::{ONE_NODE, ONE_URL_ALONE, STALE_FILE_ALONE};
+use crate::faults;
+use crate::properties::{Claim, Seen};
+use crate::scenario::{Loss, Mutant, Scenario, Source, at};
+use crate::scenarios::each_holds;
+use crate::world::{Explored, World};
+
+const EARLIER_NONCE: &str = "nonce-0";
+
+/// A router resumes with a shorter `max_ttl` than the cluster has now.
+pub(crate) const RESUMED_WITH_SHORTER_TTL: Scenario = Scenario {
+    name: "a resumed router has a shorter max_ttl",
+    sources: &[Source::EarlierCluster],
+    ..STALE_FILE_ALONE
+};
+
+/// A router resumes with one of the three nodes that the cluster has now.
+pub(crate) const RESUMED_WITH_FEWER_NODES: Scenario = Scenario {
+    name: "a resumed router has fewer nodes",
+    sources: &[Source::EarlierCluster],
+    coverage: &[Seen::Granted, Seen::Refused],
+    ..ONE_URL_ALONE
+};
+
+/// One of two servers loads a snapshot from when it was the only node.
+pub(crate) const EARLIER_SNAPSHOT: Scenario = Scenario {
+    name: "a snapshot has a higher epoch",
+    nodes: 2,
+    replicas: 1,
+    loss: Some(Loss::EarlierCluster),
+    sources: &[Source::Memory],
+    claims: &[Claim::Exclusion, Claim::FenceOrder, Claim::OneCluster],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Moved],
+    ..ONE_URL_ALONE
+};
+
+/// Returns the last view of the cluster that was lost.
+pub(crate) fn earlier_view() -> View {
+    let nonces = ONE_NODE.nonces(&ONE_NODE, |_| EARLIER_NONCE.into());
+    View::stable(40, ONE_NODE.topology().named("earlier"), &nonces).unwrap()
+}
+
+/// Returns the first server after it has loaded a snapshot of the cluster that was lost.
+pub(crate) fn earlier_snapshot() -> LockTable {
+    let mut table = LockTable::new("run-0");
+    faults::quarantine(&mut table, at(0), EARLIER_NONCE);
+    faults::adopt(&mut table, &earlier_view(), 0);
+    table.restart("run-2");
+    table
+}
+
+impl Explored {
+    /// Returns the view from which a router that remembers `known` continues.
+    pub(crate) fn preferred_view(&self, world: &World, known: &View) -> View {
+        let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
+        let is_preferred = |stored: &View| {
+            self.scenario.is(Mutant::HigherEpochPreferred)
+                || prefers_stored(known, stored, |name| statuses.get(home_of(name)))
+        };
+        let stored = latest_document(world.nodes.iter().map(|table| &**table));
+        stored.filter(is_preferred).unwrap_or_else(|| known.clone())
+    }
+
+    /// Makes `goal` cover the foreign views on its servers. `None` if one of them forbids it.
+    pub(crate) fn covering_foreign_views(
+        &self,
+        world: &World,
+        mut goal: Goal,
+        servers: Range<usize>,
+    ) -> Option<Goal> {
+        if self.scenario.is(Mutant::ForeignViewIgnored) {
+            return Some(goal);
+        }
+        let found = servers.filter_map(|home| {
+            Some(ServerView {
+                node: name(home).into(),
+                status: faults::status(&world.nodes[home]),
+                view: latest_document([&*world.nodes[home]].into_iter())?,
+            })
+        });
+        let foreign = ForeignViews::new(goal.known_view.as_ref()?, found);
+        let covered = goal.cover(&foreign, &[]);
+        covered.inspect_err(|_| self.see(Seen::Refused)).ok()?;
+        Some(goal)
+    }
+}
+
+each_holds! {
+    a_resumed_router_with_a_shorter_ttl_breaks_no_claim: RESUMED_WITH_SHORTER_TTL,
+    a_resumed_router_with_fewer_nodes_breaks_no_claim: RESUMED_WITH_FEWER_NODES,
+    a_snapshot_with_a_higher_epoch_breaks_no_claim: EARLIER_SNAPSHOT,
+}
