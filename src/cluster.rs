@@ -4,7 +4,7 @@ mod alias;
 pub(crate) mod bootstrap;
 mod config_check;
 pub(crate) mod connect;
-pub(crate) mod documents;
+mod documents;
 pub(crate) mod driver;
 mod failover;
 pub(crate) mod fan_out;
@@ -19,6 +19,7 @@ mod recheck;
 pub(crate) mod reconciler;
 pub(crate) mod refresh;
 pub(crate) mod registry;
+mod restart;
 pub(crate) mod snapshot;
 mod timing;
 

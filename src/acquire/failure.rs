@@ -155,7 +155,7 @@ fn reason(lease: &Lease, placement: &Placement, denied: Denied) -> Error {
         DenyReason::Unconfirmed => Error::Unconfirmed {
             key,
             needed: view_nodes.view.confirming(),
-            causes: view_nodes.causes(refusals),
+            causes: view_nodes.unconfirmed_causes(refusals),
         },
     }
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome, RETRY_DELAY};
 use crate::cluster::config_check;
-use crate::cluster::documents::foreign_views;
 use crate::cluster::driver;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::recheck::restamp_delay;
 use crate::cluster::registry::NodeRegistry;
+use crate::cluster::restart::restart;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::{ConfigError, Init};
 use crate::error::{Cause, Error, NodeCause};
@@ -240,7 +240,7 @@ async fn restart_as_configured(
     let Some(statuses) = snapshot.complete().filter(|_| is_unchanged) else {
         return Ok(Some(Round::Changed));
     };
-    goal.cover(&foreign_views(stored, &snapshot, None).await?, &[])?;
+    goal.cover(&snapshot.foreign_views(stored, None).await?, &[])?;
     let round = start(options, goal, registry, statuses).await?;
     if let Round::Connected(view, _) = &round {
         config_check::report_override(stored, view);
@@ -374,7 +374,8 @@ async fn join_latest(
     }
     // T11: a router cannot leave `known` for a view with a lower epoch, so it must not connect.
     if !options.accepts_stored_view && (must_restart || may_be_outdated(&known, status)) {
-        foreign_views(&known, members, Some(seeds))
+        members
+            .foreign_views(&known, Some(seeds))
             .await?
             .check(known.members())?;
     }
@@ -397,7 +398,7 @@ async fn join_by_restart(
         config_check::refuse_divergence(&known, &registry.seeds())?;
     }
     let mut goal = options.restart_goal(&known, may_be_snapshot);
-    goal.cover(&foreign_views(&known, members, Some(seeds)).await?, &[])?;
+    goal.cover(&members.foreign_views(&known, Some(seeds)).await?, &[])?;
     // URLs cannot say whether a node is durable.
     if options.on_mismatch.is_none()
         && waits_after_loss(&known)
@@ -421,32 +422,6 @@ async fn join_by_restart(
         Outcome::Refused(cause) => Round::Refused(cause),
         Outcome::Interrupted => Round::Changed,
     })
-}
-
-/// Bootstraps the cluster of `view` if half or more of its members, `handles`, have lost their data
-/// and all answer (B8).
-///
-/// Cancel safe: any process may continue at any point.
-pub(crate) async fn restart(
-    view: &View,
-    handles: &[NodeHandle],
-    mut goal: Goal,
-    registry: &NodeRegistry,
-    caller: BootstrapCaller<'_>,
-) -> Result<Outcome, Error> {
-    let snapshot = ClusterSnapshot::poll_all(handles).await;
-    let is_lost = vote_outlook(view, |name| snapshot.status(name)) == VoteOutlook::NeedsBootstrap
-        && snapshot
-            .newest()
-            .is_none_or(|newest| newest.epoch <= view.id().epoch)
-        && snapshot.later_view(view).await?.is_none()
-        && snapshot.recreated_view(view).await.is_none();
-    let Some(statuses) = snapshot.check()?.complete().filter(|_| is_lost) else {
-        return Ok(Outcome::Interrupted);
-    };
-    goal.cover(&foreign_views(view, &snapshot, None).await?, &[])?;
-    // T6: of a joint view the old topology is restarted, and the joining nodes are stopped too.
-    bootstrap::run(goal, handles, statuses, registry, caller, drop).await
 }
 
 /// Returns true if waiting cannot make the node accept a bootstrap.

@@ -3,51 +3,26 @@
 use std::sync::Arc;
 
 use crate::cluster::fan_out::send_all;
-use crate::cluster::snapshot::ClusterSnapshot;
+use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
-use crate::proto::membership::foreign_views::{ForeignViews, ServerView};
+use crate::proto::membership::foreign_views::ServerView;
 use crate::proto::membership::identity::stored_view;
 use crate::proto::membership::topology::TopologyError;
-use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeStatus, Reply, Request};
 use crate::telemetry::events;
 
-/// Returns the views that servers have kept from before they stopped serving.
-pub(crate) async fn stored_views(servers: &ClusterSnapshot<'_>) -> Result<Vec<View>, Error> {
-    let found = read(servers, |status| status.served().is_none()).await?;
-    Ok(found.into_iter().map(|it| it.view).collect())
-}
-
-/// Returns the views with another cluster name that the `members` of `known`, or `others`, serve or
-/// have stored (T11). There are none to consider while `known` can vote.
-pub(crate) async fn foreign_views(
-    known: &View,
-    members: &ClusterSnapshot<'_>,
-    others: Option<&ClusterSnapshot<'_>>,
-) -> Result<ForeignViews, Error> {
-    let mut found = Vec::new();
-    if !members.can_vote(known) {
-        for servers in [members].into_iter().chain(others) {
-            found.extend(read(servers, |status| status.serving != Some(known.id())).await?);
-        }
-    }
-    Ok(ForeignViews::new(known, found))
-}
-
-/// Reads the documents of the selected servers. Fails if one does not reply, or has a document with
-/// a newer format version.
-async fn read(
-    servers: &ClusterSnapshot<'_>,
-    is_selected: impl Fn(&NodeStatus) -> bool,
+/// Returns the views that `servers` serve or have stored. Fails if one does not reply, or has a
+/// document with a newer format version.
+pub(crate) async fn read(
+    mut servers: Vec<(&NodeHandle, &NodeStatus)>,
 ) -> Result<Vec<ServerView>, Error> {
-    let mut selected: Vec<_> = servers.answers().collect();
-    selected.retain(|(_, status)| status.nonce.is_some() && is_selected(status));
-    let requests = selected
+    servers.retain(|(_, status)| status.nonce.is_some());
+    let requests = servers
         .iter()
         .map(|(handle, _)| ((*handle).clone(), Request::Document));
     let answers = send_all(requests.collect::<Vec<_>>()).await;
     let mut found = Vec::new();
-    for ((handle, status), answer) in selected.into_iter().zip(answers) {
+    for ((handle, status), answer) in servers.into_iter().zip(answers) {
         match answer {
             Ok(Reply::Document(Some(document))) => match stored_view(&document) {
                 Ok(view) => found.push(ServerView {

@@ -286,6 +286,20 @@ impl ViewNodes {
             .collect()
     }
 
+    /// Returns why the view is not confirmed. An attempt records no refusal for a member outside the
+    /// key's replicas, so the members that await readmission are added.
+    pub(crate) fn unconfirmed_causes(
+        &self,
+        mut refusals: Vec<(NodeIndex, Refusal)>,
+    ) -> Vec<NodeCause> {
+        for Returning { node, .. } in self.returning.lock().iter() {
+            if refusals.iter().all(|(other, _)| other != node) {
+                refusals.push((*node, Refusal::from_answer(Ok(Reply::Stale(None)))));
+            }
+        }
+        self.causes(refusals)
+    }
+
     fn cause(&self, node: NodeIndex, refusal: Refusal) -> Cause {
         let cause = match Cause::from(refusal) {
             cause @ (Cause::NoView | Cause::OtherView(_)) => {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::clock;
-use crate::cluster::documents::foreign_views;
 use crate::cluster::failover::{Stop, stop_former_primaries};
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::registry::NodeRegistry;
@@ -87,15 +86,12 @@ pub(crate) async fn foreign_views_near(
 ) -> Result<ForeignViews, Error> {
     let view = &view_nodes.view;
     if view_nodes.confirmations.was_ever_confirmed(view) {
-        return foreign_views(view, members, None).await;
+        return members.foreign_views(view, None).await;
     }
     let others = members.possible_members(view, registry.seeds());
-    foreign_views(
-        view,
-        members,
-        Some(&ClusterSnapshot::poll_all(&others).await),
-    )
-    .await
+    members
+        .foreign_views(view, Some(&ClusterSnapshot::poll_all(&others).await))
+        .await
 }
 
 /// Stops the former primaries before a router that does not bootstrap quarantines a member: a

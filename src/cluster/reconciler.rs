@@ -74,12 +74,13 @@ use crate::cluster::recheck::{
 };
 use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
+use crate::cluster::restart::restart;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::cluster::timing::{
     MAX_BACKOFF_EXPONENT, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects, idle_until,
     proposal_jitter,
 };
-use crate::cluster::{connect, driver, locked_out, observations, proposer};
+use crate::cluster::{driver, locked_out, observations, proposer};
 use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::bootstrap;
@@ -466,7 +467,7 @@ impl Reconciler {
                 listener: &listener,
                 is_waiting: !waits_after_loss(&view),
             };
-            connect::restart(&view, &handles, goal, &registry, caller).await
+            restart(&view, &handles, goal, &registry, caller).await
         });
     }
 

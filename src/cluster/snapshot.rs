@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
+use tokio::sync::OnceCell;
 
 use crate::clock;
-use crate::cluster::documents::stored_views;
+use crate::cluster::documents;
 use crate::cluster::fan_out::{STEP_TIMEOUT, gather};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
+use crate::proto::membership::foreign_views::{ForeignViews, ServerView};
 use crate::proto::membership::identity::{identify, is_listed, supersedes};
 use crate::proto::membership::missed_change::{may_be_outdated, may_have_joined, prefers_stored};
 use crate::proto::membership::topology::TopologyError;
@@ -44,6 +46,8 @@ pub(crate) struct ClusterSnapshot<'p> {
     silent: Vec<NodeCause>,
     /// A view in a format of another version of ringlock.
     unreadable: Mutex<Option<(ViewId, TopologyError)>>,
+    /// The views of the servers that serve none, once they have been read.
+    stored: OnceCell<Vec<ServerView>>,
 }
 
 impl<'p> ClusterSnapshot<'p> {
@@ -91,6 +95,7 @@ impl<'p> ClusterSnapshot<'p> {
             statuses: Vec::new(),
             silent: Vec::new(),
             unreadable: Mutex::default(),
+            stored: OnceCell::new(),
         };
         for (handle, answer) in handles.iter().zip(answers) {
             let status = match answer {
@@ -270,8 +275,35 @@ impl<'p> ClusterSnapshot<'p> {
     /// # Errors
     /// [`TopologyError::Form`]: a document has a newer format version.
     pub(crate) async fn stored_view(&self) -> Result<Option<View>, Error> {
-        let views = stored_views(self).await?;
-        Ok(views.into_iter().max_by_key(View::id))
+        let views = self.stored_views().await?.iter().map(|it| &it.view);
+        Ok(views.max_by_key(|view| view.id()).cloned())
+    }
+
+    async fn stored_views(&self) -> Result<&Vec<ServerView>, Error> {
+        let stopped = self.answers().filter(|(_, it)| it.served().is_none());
+        let read = documents::read(stopped.collect());
+        self.stored.get_or_try_init(|| read).await
+    }
+
+    /// Returns the views with another cluster name that the members of `known`, or `others`, serve
+    /// or have stored (T11). There are none to consider while `known` can vote. `self` must be the
+    /// poll of its members.
+    pub(crate) async fn foreign_views(
+        &self,
+        known: &View,
+        others: Option<&ClusterSnapshot<'_>>,
+    ) -> Result<ForeignViews, Error> {
+        if self.can_vote(known) {
+            return Ok(ForeignViews::default());
+        }
+        let mut found = Vec::new();
+        for servers in [self].into_iter().chain(others) {
+            let mut serving: Vec<_> = servers.answers().collect();
+            serving.retain(|(_, it)| it.served().is_some_and(|view| view != known.id()));
+            found.extend(documents::read(serving).await?);
+            found.extend_from_slice(servers.stored_views().await?);
+        }
+        Ok(ForeignViews::new(known, found))
     }
 
     /// Refuses servers of which some serve `served`, while others have stored the view of a
@@ -323,9 +355,9 @@ impl<'p> ClusterSnapshot<'p> {
         if self.can_vote(known) {
             return Ok(None);
         }
-        let stored = stored_views(servers).await?.into_iter();
+        let stored = servers.stored_views().await?.iter().map(|it| &it.view);
         let preferred = stored.filter(|stored| prefers_stored(known, stored, status));
-        Ok(preferred.max_by_key(View::id))
+        Ok(preferred.max_by_key(|view| view.id()).cloned())
     }
 
     /// Returns the `configured` nodes that may have joined the cluster after `known` (T10). `self`

@@ -7,7 +7,6 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::documents::foreign_views;
 use crate::cluster::driver::{self, Former};
 use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
@@ -113,7 +112,7 @@ impl<'a> Executor<'a> {
                 continue;
             }
             driver::observe(&mut self.transition, &handles, &snapshot);
-            match foreign_views(&view, &snapshot, None).await {
+            match snapshot.foreign_views(&view, None).await {
                 Ok(foreign) => self.transition.set_foreign_views(foreign),
                 // The node has failed since the poll, which the next poll will show.
                 Err(Error::Node(cause)) => self.transition.on_refusal(&cause.node),

@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, plan};
 use crate::clock;
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
-use crate::cluster::documents::foreign_views;
 use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
@@ -268,7 +267,7 @@ impl Rebalancer {
         goal.cover_configuration(&membership.options.topology);
         let mut abandoned_nodes = membership.options.topology.nodes.clone();
         abandoned_nodes.retain(|node| abandoned.contains(&node.name));
-        let foreign = foreign_views(&before, &snapshot, Some(&outside)).await?;
+        let foreign = snapshot.foreign_views(&before, Some(&outside)).await?;
         goal.cover(&foreign, &abandoned_nodes)
             .map_err(Error::from)?;
         Ok(Assessment {

@@ -28,6 +28,7 @@ mod key_prefix;
 mod kubernetes;
 mod locks;
 mod lost_clusters;
+mod lowered_epochs;
 mod membership;
 mod missed_changes;
 mod node_lists;

@@ -140,3 +140,32 @@ fn a_force_does_not_use_the_view_of_a_node_that_was_drained_before_a_bootstrap()
         &format!("ringlock exec --nodes {} k --ttl 2s -- true", urls[0]),
     );
 }
+
+#[test]
+fn a_repeated_force_says_that_the_node_may_have_been_removed() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    testbed.servers[1].kill();
+    succeed(&testbed, &format!("{FORCE} --abandon b"));
+    let run = testbed.shell(&format!("{FORCE} --abandon b"));
+    assert!(
+        run.code == 2 && run.stderr.contains("an earlier force"),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn a_job_on_the_surviving_node_learns_that_the_cluster_needs_init() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    let (_, route) = testbed.both(&["route", "k"], 0);
+    for (name, server) in ["a", "b", "c"].into_iter().zip(&mut testbed.servers) {
+        if !route.to_string().contains(&format!("\"owner\":\"{name}\"")) {
+            server.restart();
+        }
+    }
+    let run = testbed.shell("RINGLOCK_INIT=never ringlock exec k --wait 2s -- true");
+    let says = |text| run.stderr.contains(text);
+    assert!(
+        says("confirm the view") && says("run `ringlock init`"),
+        "{run:?}"
+    );
+}

@@ -207,7 +207,7 @@ async fn a_router_does_not_take_over_a_node_that_serves_another_cluster() {
     let other = other.replicas(3).connect().await.unwrap();
     let _held = other.acquire(KEY).keep_alive().await.unwrap();
     links.iter().for_each(|link| link.set(Mode::Pass));
-    until_refused(&router, "or empty that server if no other cluster uses it").await;
+    until_refused(&router, "node a has a view with other members").await;
 }
 
 /// The view's addresses cannot be reached from where the router runs.

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Facts, Inspector, Server};
-use ringlock::proto::membership::identity::{identify, stored_view};
+use ringlock::proto::membership::identity::stored_view;
 use ringlock::proto::membership::missed_change::prefers_stored;
 use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::seal::is_sealed;
@@ -325,14 +325,6 @@ impl Inspection<'_> {
     /// Returns true if the server has a view's document, whether or not it serves that view.
     pub(crate) fn has_document(&self) -> bool {
         self.document.is_some()
-    }
-
-    /// Returns true if the server is a member of a cluster other than that of `view`.
-    fn is_member_outside(&self, view: &View) -> bool {
-        let own = self.document.as_deref().and_then(|it| stored_view(it).ok());
-        own.is_some_and(|own| {
-            own.cluster() != view.cluster() && identify(&own, &self.status).is_some()
-        })
     }
 
     /// Returns the view that the server serves, if the server is suitable for locks.

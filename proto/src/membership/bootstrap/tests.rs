@@ -5,8 +5,6 @@ mod servers;
 
 use self::servers::Servers;
 use super::*;
-use crate::membership::data_loss::OnDataLoss;
-use crate::membership::foreign_views::{ForeignViews, ServerView};
 use crate::membership::recovery::epoch_from_time;
 use crate::membership::topology::{PermitLimit, Topology};
 use crate::membership::transition::adopt;
@@ -413,39 +411,4 @@ fn a_file_that_finishes_a_force_keeps_the_permits_and_max_ttl() {
     assert_eq!(view.topology().permits, lost.topology().permits);
     assert_eq!(view.topology().max_ttl(), secs(60));
     assert_eq!((view.cluster(), view.len()), (lost.cluster(), 1));
-}
-
-#[test]
-fn a_stored_view_of_a_recreated_cluster_lengthens_the_wait() {
-    let view = |name: &str, setting, max_ttl_ms| {
-        let topology = Topology {
-            cluster: name.into(),
-            max_ttl_ms,
-            ..Topology::sample(&["a"], 1)
-        };
-        let nonces = [("a".into(), "a".into())].into();
-        View::stable(7, topology.with_on_data_loss(setting), &nonces).unwrap()
-    };
-    for setting in [OnDataLoss::Wait, OnDataLoss::Continue] {
-        let mut goal = Goal::restart(&view("old", setting, 3_000), Duration::ZERO);
-        let before = goal.clone();
-        let found = |name: &str| {
-            let stored = ServerView {
-                node: "a".into(),
-                status: NodeStatus {
-                    serving: None,
-                    nonce: Some("a".into()),
-                    stamped: None,
-                    incarnation: "run".into(),
-                },
-                view: view(name, OnDataLoss::Wait, 24_000),
-            };
-            ForeignViews::new(&view("old", setting, 3_000), [stored])
-        };
-        goal.cover(&found("old"), &[]).unwrap();
-        assert_eq!(goal, before, "an earlier view of the same cluster");
-        goal.cover(&found("new"), &[]).unwrap();
-        assert_eq!(goal.requirements.wait, Duration::from_secs(24));
-        assert_eq!(goal.topology.on_data_loss(), OnDataLoss::Wait);
-    }
 }

@@ -100,7 +100,7 @@ impl Transition {
             match self.next_return_step(node)? {
                 ReadmissionStep::Admit(Some(due)) => Some((name, due)),
                 ReadmissionStep::Exclude | ReadmissionStep::Admit(None) => {
-                    Some((name, self.after_exclusion(*since)))
+                    Some((name, after(*since, exclusion_wait(&self.view))))
                 }
             }
         })
@@ -137,7 +137,7 @@ impl Transition {
             let excluded = excluded.filter(|(placeholder, _)| placeholder == listed);
             // M3: a server that keeps restarting is not admitted, and uses up no epochs.
             let stable_at = after(*since, expiry_wait(&self.view));
-            let due = excluded.map(|(_, at)| self.after_exclusion(*at).max(stable_at));
+            let due = excluded.map(|(_, at)| after(*at, exclusion_wait(&self.view)).max(stable_at));
             return Some(ReadmissionStep::Admit(due));
         }
         // M2: without a seal, the previous server may still be granting locks. A wait would prove
@@ -157,10 +157,6 @@ impl Transition {
             after(watched.min(*since), expiry_wait(&self.view))
         };
         Some(ReadmissionStep::Admit(Some(due)))
-    }
-
-    fn after_exclusion(&self, excluded: Instant) -> Instant {
-        after(excluded, exclusion_wait(&self.view))
     }
 
     /// Starts the wait of each excluded node whose placeholder a majority now serves.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use console::style;
 use ringlock::node::redis::inspect::EVICTION_CHOICES;
 use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::identity::identifies;
+use ringlock::proto::membership::identity::{identifies, identify, stored_view};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::evictions::has_evicted_since_stamp;
 use ringlock::proto::node::message::NodeState;
@@ -86,6 +86,28 @@ impl State {
 }
 
 impl ClusterSnapshot<'_> {
+    /// Returns true if the server is a member of another cluster, which may still grant locks: at
+    /// least half of that cluster's members are not known to serve this one.
+    pub(crate) fn is_in_other_cluster(&self, seen: &Inspection<'_>) -> bool {
+        let own = seen.serving().and(seen.document.as_deref());
+        let Some((own, view)) = own
+            .and_then(|it| stored_view(it).ok())
+            .zip(self.view.as_ref())
+        else {
+            return false;
+        };
+        let has_moved = |node| {
+            let mut reports = self.server_reports.iter();
+            reports.any(|it| {
+                let serving = it.seen.as_ref().ok().and_then(Inspection::serving);
+                it.node.server.address() == own.member(node).address && serving == Some(view.id())
+            })
+        };
+        own.cluster() != view.cluster()
+            && identify(&own, &seen.status).is_some()
+            && !own.has_majority(has_moved)
+    }
+
     /// Returns each node's state and optional explanation, in the order of the server reports.
     pub(crate) fn states(&self) -> Vec<(State, Option<String>)> {
         let possible_members = self
@@ -108,7 +130,7 @@ impl ClusterSnapshot<'_> {
                     }
                     (Ok(seen), None) => {
                         let left = self.ready_in(server_report);
-                        let mut found = state(&server_report.name, seen, self.view.as_ref(), left);
+                        let mut found = state(server_report, seen, self, left);
                         if let Some(address) = self.address_in_view(server_report)
                             && found.0 != State::Unsuitable
                         {
@@ -195,16 +217,17 @@ impl ClusterSnapshot<'_> {
     }
 }
 
-/// Returns the state of the node `name`, whose remaining wait is `left`.
+/// Returns the state of the node of `report`, whose remaining wait is `left`.
 fn state(
-    name: &str,
+    report: &ServerReport<'_>,
     seen: &Inspection<'_>,
-    newest: Option<&View>,
+    snapshot: &ClusterSnapshot<'_>,
     left: Option<Duration>,
 ) -> (State, Option<String>) {
     if let Err(error) = seen.facts.check() {
         return (State::Unsuitable, Some(error.to_string()));
     }
+    let (name, newest) = (&*report.name, snapshot.view.as_ref());
     let known = newest.map(View::id);
     let listed = newest.and_then(|view| Some(view.nonce(view.index_of(name)?)));
     let is_out = newest.is_some() && listed.is_none();
@@ -213,7 +236,7 @@ fn state(
             State::Retired,
             "it was removed from the cluster and has recorded its removal: it can be shut down and removed from the configuration".into(),
         ),
-        NodeState::Serving(view) if is_out && newest.is_some_and(|it| seen.is_member_outside(it)) => (
+        NodeState::Serving(view) if snapshot.is_in_other_cluster(seen) => (
             State::Foreign,
             format!("it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here may be the wrong one: find out which cluster is the real one, and stop all clients of the other before you empty its servers"),
         ),
@@ -240,27 +263,29 @@ fn state(
         ),
         NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(name, left)),
         NodeState::Quarantined => (State::Quarantined, quarantined(left)),
-        NodeState::Absent if seen.status.nonce.is_none() => {
-            (State::Absent, "it has no state: it is new, or lost its data".into())
-        }
-        NodeState::Absent if has_evicted_since_stamp(&seen.status) => (
-            State::Absent,
-            format!("it has evicted keys, possibly locks, and grants nothing for max_ttl from when a router notices that; if it keeps evicting: {EVICTION_CHOICES}"),
-        ),
-        NodeState::Absent if seen.is_sealed() => (
-            State::Absent,
-            "it was sealed and has restarted: a router that has run since before the seal readmits it at once, any other after max_ttl".into(),
-        ),
-        NodeState::Absent => (
-            State::Absent,
-            "it restarted or was replaced since it was admitted: its data may be lost, and it grants nothing".into(),
-        ),
+        NodeState::Absent => (State::Absent, absent(seen, report.node.durable)),
     };
     let reason = match &seen.refusal {
         Some(refusal) => format!("{refusal}; {reason}"),
         None => reason,
     };
     (state, Some(reason))
+}
+
+fn absent(seen: &Inspection<'_>, is_durable: bool) -> String {
+    if seen.status.nonce.is_none() {
+        "it has no state: it is new, or lost its data".into()
+    } else if has_evicted_since_stamp(&seen.status) {
+        format!(
+            "it has evicted keys, possibly locks, and grants nothing for max_ttl from when a router notices that; if it keeps evicting: {EVICTION_CHOICES}"
+        )
+    } else if seen.is_sealed() {
+        "it was sealed and has restarted: a router that has run since before the seal readmits it at once, any other after max_ttl".into()
+    } else if is_durable && seen.status.serving.is_some() {
+        "it has restarted, and is configured as durable: if it kept all its writes, it serves again as soon as a router with this configuration connects".into()
+    } else {
+        "it restarted or was replaced since it was admitted: its data may be lost, and it grants nothing".into()
+    }
 }
 
 fn wrong_address(report: &ServerReport<'_>, in_view: &str) -> String {

@@ -105,7 +105,7 @@ pub(crate) async fn run(
         prefix: None,
         replicas: Some(replicas),
     });
-    let (mut silent, mut is_running) = (None, false);
+    let (mut failure, mut is_running) = (None, false);
     let changed = change_run::run(
         config.accepting_stored_view(),
         output,
@@ -121,26 +121,23 @@ pub(crate) async fn run(
             let outlook = rebalancer
                 .force_outlook(options.abandon.clone(), replicas.clone())
                 .await
-                .inspect_err(|error| silent = blocking_nodes(error))?;
+                .inspect_err(|error| failure = refusal(error))?;
             output.note(&describe_outlook(&outlook, SystemTime::now()));
             is_running = true;
             let forced = rebalancer
                 .force(options.abandon.clone(), replicas, watch)
                 .await;
             is_running = false;
-            forced
+            forced.inspect_err(|error| failure = superseded(error))
         },
     )
     .await;
-    changed.map_err(|failure| match silent {
-        Some(nodes) => Failure::new(Exit::Usage, format!("nothing was done: {nodes}")).next(
-            "bring these nodes back; or, if they are also permanently lost, list each with --abandon",
-        ),
+    changed.map_err(|general| match failure {
+        Some(failure) => failure,
         // A signal has canceled the call.
-        None if is_running => failure.next(
-            "repeat the command: the remaining nodes may grant no locks until it finishes",
-        ),
-        None => failure,
+        None if is_running => general
+            .next("repeat the command: the remaining nodes may grant no locks until it finishes"),
+        None => general,
     })
 }
 
@@ -161,13 +158,34 @@ async fn wait_for_earlier_locks(left: &Config, output: Output) -> Result<(), Fai
     }
 }
 
-/// Describes the nodes in `error` that are unreachable but not abandoned, if any.
-fn blocking_nodes(error: &RebalanceError) -> Option<String> {
-    let RebalanceError::Blocked { nodes } = error else {
-        return None;
+/// Explains why `force` refuses to start, where the advice for a plan does not apply.
+fn refusal(error: &RebalanceError) -> Option<Failure> {
+    let (reason, next) = match error {
+        RebalanceError::Blocked { nodes } => {
+            let nodes = nodes.iter().map(|(name, why)| format!("node {name} {why}"));
+            (
+                nodes.collect::<Vec<_>>().join(", "),
+                "bring these nodes back; or, if they are also permanently lost, list each with --abandon",
+            )
+        }
+        RebalanceError::UnknownNode { .. } => (
+            error.to_string(),
+            "if an earlier force has already removed the node, remove it from the configuration too",
+        ),
+        _ => return None,
     };
-    let nodes = nodes.iter().map(|(name, why)| format!("node {name} {why}"));
-    Some(nodes.collect::<Vec<_>>().join(", "))
+    Some(Failure::new(Exit::Usage, format!("nothing was done: {reason}")).next(next))
+}
+
+/// Explains that another process finished first.
+fn superseded(error: &RebalanceError) -> Option<Failure> {
+    matches!(error, RebalanceError::Superseded { .. }).then(|| {
+        Failure::new(
+            Exit::Outdated,
+            "another process has forced or bootstrapped the cluster first",
+        )
+        .next("check `ringlock status`, and repeat the command only if it still advises a force")
+    })
 }
 
 /// Describes how long locking is paused, and what changes afterward.

@@ -158,6 +158,21 @@ fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<Init
     let Some(view) = working_view(snapshot) else {
         return Ok(None);
     };
+    let mut reports = snapshot.server_reports.iter();
+    if let Some(report) = reports.find(|it| {
+        it.seen
+            .as_ref()
+            .is_ok_and(|seen| snapshot.is_in_other_cluster(seen))
+    }) {
+        let message = format!(
+            "view {} is active, but node {} is a member of another cluster, so a key can have two holders",
+            view.id(),
+            report.name
+        );
+        return Err(
+            Failure::new(Exit::Failed, message).next("see both clusters with `ringlock status`")
+        );
+    }
     let differences = snapshot
         .with_cluster_names(config)
         .differences(view.next().unwrap_or(view.topology()));

@@ -1,0 +1,168 @@
+//! A view from before a total data loss reappears, and has the higher epoch (PROTOCOL T11).
+
+use std::time::Duration;
+
+use ringlock::proto::membership::quarantine_record::QuarantineRecord;
+use ringlock::{Config, Init, Router};
+use ringlock_test_support::RedisServer;
+use tokio::runtime::{Builder, Runtime};
+
+use crate::membership::SHORT;
+use crate::snapshots::{change, save, succeed};
+use crate::testbed::{Testbed, until};
+
+const CONFLICT: &str = "node a has a view with other members";
+
+/// Returns three servers. The first `members` form a cluster whose epoch is far ahead of the clock.
+fn raised(members: usize) -> Testbed {
+    let testbed = Testbed::short(3, members, 1);
+    let fence = "$(ringlock exec k -- printenv RINGLOCK_FENCE)";
+    succeed(
+        &testbed,
+        &format!("ringlock raise-fences $(({fence} + (100 << 44)))"),
+    );
+    testbed
+}
+
+/// Empties the servers `nodes`, keeping their snapshots, and starts a new cluster on them.
+fn recreate(testbed: &Testbed, nodes: &[usize], times: &str) {
+    let servers = nodes.iter().map(|&node| &testbed.servers[node]);
+    for server in servers.clone() {
+        redis::cmd("FLUSHDB").exec(&mut server.client()).unwrap();
+    }
+    testbed.configure(&servers.map(RedisServer::url).collect::<Vec<_>>(), 1, times);
+    succeed(testbed, "ringlock init --now");
+}
+
+fn restart_with_data(server: &mut RedisServer) {
+    save(server);
+    server.restart();
+}
+
+/// A router that runs only inside [`resume_until`](Self::resume_until).
+struct PausedRouter {
+    router: Router,
+    runtime: Runtime,
+}
+
+impl PausedRouter {
+    fn new(testbed: &Testbed, init: Init) -> Self {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let mut config = Config::load(testbed.file()).unwrap();
+        config.router.init = init;
+        let router = runtime.block_on(Router::connect(config)).unwrap();
+        Self { router, runtime }
+    }
+
+    /// Tries to lock a key until `is_done` accepts the error text, or `None` for a grant.
+    fn resume_until(&self, what: &str, is_done: impl Fn(Option<String>) -> bool) {
+        let attempt = || async {
+            self.router
+                .acquire("k")
+                .wait(Duration::from_millis(50))
+                .await
+                .err()
+        };
+        until(what, || {
+            is_done(self.runtime.block_on(attempt()).map(|it| format!("{it:#}")))
+        });
+    }
+}
+
+/// Returns the record of the server's latest quarantine.
+fn record(server: &RedisServer) -> Option<QuarantineRecord> {
+    let nonce: Option<String> = redis::Cmd::hget("ringlock!m", "nonce")
+        .query(&mut server.client())
+        .unwrap();
+    QuarantineRecord::from_nonce(&nonce?)
+}
+
+#[test]
+fn the_view_of_a_retired_node_does_not_split_the_recreated_cluster() {
+    let mut testbed = raised(2);
+    succeed(&testbed, "ringlock drain b && cp ringlock.toml old.toml");
+    recreate(&testbed, &[0, 2], SHORT);
+    restart_with_data(&mut testbed.servers[0]);
+    for command in ["exec k -- true", "init", "readmit --wait"] {
+        let run = testbed.shell(&format!("ringlock --config old.toml {command}"));
+        assert!(run.code == 3 && run.stderr.contains(CONFLICT), "{run:?}");
+    }
+    succeed(&testbed, "ringlock exec k -- true");
+}
+
+#[test]
+fn a_snapshot_with_fewer_nodes_does_not_split_the_recreated_cluster() {
+    let mut testbed = raised(1);
+    save(&testbed.servers[0]);
+    recreate(&testbed, &[0, 1], SHORT);
+    testbed.servers[0].restart();
+    let run = testbed.shell("ringlock init");
+    assert!(run.stdout.ends_with("on a, b\n"), "{run:?}");
+}
+
+#[test]
+fn a_force_of_a_snapshot_waits_for_the_leases_of_the_recreated_cluster() {
+    let mut testbed = raised(2);
+    save(&testbed.servers[0]);
+    recreate(&testbed, &[0, 1], SHORT);
+    change(&testbed, "max-ttl 2s");
+    testbed.servers[0].restart();
+    restart_with_data(&mut testbed.servers[1]);
+    succeed(
+        &testbed,
+        "ringlock force --abandon b --i-promise-they-never-return --risk-two-holders-although-abandoned-nodes-answer",
+    );
+    assert!(record(&testbed.servers[0]).unwrap().requirements.wait > Duration::from_secs(2));
+}
+
+#[test]
+fn a_resumed_router_waits_for_the_leases_of_the_recreated_cluster() {
+    for (init, is_served) in [(Init::Wait, true), (Init::Never, false)] {
+        let mut testbed = raised(2);
+        let router = PausedRouter::new(&testbed, init);
+        recreate(&testbed, &[0, 1], "max_ttl = \"60s\"");
+        testbed.servers[1].restart();
+        if !is_served {
+            restart_with_data(&mut testbed.servers[0]);
+        }
+        let required = || record(&testbed.servers[0]).unwrap().requirements;
+        router.resume_until("a is quarantined", |_| required().epoch > 0);
+        assert!(required().wait > Duration::from_secs(60), "{init:?}");
+    }
+}
+
+#[test]
+fn a_resumed_router_with_fewer_nodes_keeps_the_conflicting_view_until_it_is_deleted() {
+    let mut testbed = raised(1);
+    let router = PausedRouter::new(&testbed, Init::Wait);
+    recreate(&testbed, &[0, 1], SHORT);
+    restart_with_data(&mut testbed.servers[0]);
+    let server = &testbed.servers[0];
+    router.resume_until("a is quarantined", |_| {
+        record(server).unwrap().requirements.epoch > 0
+    });
+    router.resume_until("the conflict is reported", |error| {
+        error.unwrap().contains(CONFLICT)
+    });
+    let document: String = redis::Cmd::hget("ringlock!m", "doc")
+        .query(&mut server.client())
+        .unwrap();
+    assert!(document.contains("\"name\":\"b\""), "{document}");
+    testbed.servers[1].kill();
+    testbed.servers[0].flush();
+    router.resume_until("the key is granted", |error| error.is_none());
+}
+
+#[test]
+fn init_and_status_report_a_member_that_serves_another_cluster() {
+    let testbed = raised(3);
+    recreate(&testbed, &[0], SHORT);
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    let (status, _) = testbed.both(&["status"], 4);
+    assert!(status.contains("a key can have two holders"), "{status}");
+    let run = testbed.shell("ringlock init");
+    assert!(
+        run.code == 3 && run.stderr.contains("another cluster"),
+        "{run:?}"
+    );
+}
