@@ -122,7 +122,7 @@ fn transition(
     if model.scenario.coordinators[who][aim] == Aim::Outdate {
         transition = transition.with_plans_outdated();
     }
-    if aim > 0 {
+    if aim > 0 || model.scenario.has_retired {
         let retired = (0..world.nodes.len()).filter(|&node| member(view, node).is_none());
         let retired = retired.filter_map(|node| {
             let served = faults::status(&world.nodes[node]).serving?;

@@ -113,8 +113,9 @@ pub(crate) fn first(scenario: &Scenario, views: &[&View], home: usize, count: u6
 /// A server that was a member before `view`, and serves it without being listed.
 pub(crate) fn retired(view: &View) -> LockTable {
     let mut table = LockTable::new("run-1");
-    quarantine(&mut table, at(0), FIRST_NONCE);
-    let request = transition::adopt_under(view, &FIRST_NONCE.into());
+    let nonce = "nonce-retired";
+    quarantine(&mut table, at(0), nonce);
+    let request = transition::adopt_under(view, &nonce.into());
     assert_eq!(table.apply(at(0), &request), Reply::Done);
     table
 }

@@ -1,4 +1,4 @@
-//! Scenarios in which a member misses a membership change, and keeps serving the old view.
+//! Scenarios in which a member or a configuration file has missed a membership change.
 
 use ringlock_proto::membership::bootstrap::Goal;
 use ringlock_proto::membership::missed_change::{may_have_joined, prefers_stored};
@@ -6,10 +6,11 @@ use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::NodeState;
 
 use crate::cluster::{Plan, home_of, name};
+use crate::deployments::RETIRED_URL;
 use crate::faults;
 use crate::losses::LOST_AFTER_CHANGE;
-use crate::properties::Seen;
-use crate::scenario::{Loss, Mutant, Scenario, Source};
+use crate::properties::{Claim, Seen};
+use crate::scenario::{Aim, Loss, Mutant, Scenario, Source};
 use crate::scenarios::each_holds;
 use crate::world::{Explored, World};
 
@@ -38,6 +39,27 @@ pub(crate) const FORCED_AFTER_MISSED_CHANGE: Scenario = Scenario {
         ..LOST_AFTER_CHANGE.plan()
     })],
     ..MISSED_CHANGE
+};
+
+/// A change begins to add a retired server again, and a file still names only that server.
+pub(crate) const REJOINING: Scenario = Scenario {
+    name: "the file of a rejoining server",
+    loss: None,
+    losses: 0,
+    coordinators: &[&[Aim::Reach(
+        RETIRED_URL.plan(),
+        Plan {
+            nodes: (0, 2),
+            ..RETIRED_URL.plan()
+        },
+    )]],
+    ballots: &[0],
+    sources: &[Source::File(Plan {
+        nodes: (1, 2),
+        ..RETIRED_URL.plan()
+    })],
+    claims: &[Claim::Exclusion, Claim::OneCluster],
+    ..RETIRED_URL
 };
 
 impl Explored {
@@ -89,6 +111,7 @@ impl Explored {
 }
 
 each_holds! {
+    a_rejoining_server_breaks_no_claim: REJOINING,
     a_missed_change_breaks_no_claim: MISSED_CHANGE,
     a_force_after_a_missed_change_breaks_no_claim: FORCED_AFTER_MISSED_CHANGE,
 }

@@ -34,9 +34,10 @@ pub(crate) struct AliasedNode {
     /// The node at the view's address, once the alias was rejected or the sentinels may be needed.
     direct: OnceLock<Arc<dyn Node>>,
     is_direct: AtomicBool,
-    /// The listed server has answered at the alias, so the alias once led to the node.
-    is_verified: AtomicBool,
-    basis: Mutex<Option<Basis>>,
+    /// What this node's own answers have shown about the alias.
+    evidence: Mutex<AliasEvidence>,
+    /// The basis of the current choice, and when the view's address must be asked again regardless.
+    basis: Mutex<Option<(Basis, Instant)>>,
 }
 
 /// The observations behind the current choice of address.
@@ -54,7 +55,7 @@ impl AliasedNode {
             alias,
             direct: OnceLock::new(),
             is_direct: AtomicBool::new(false),
-            is_verified: AtomicBool::new(false),
+            evidence: Mutex::new(AliasEvidence::None),
             basis: Mutex::default(),
         }
     }
@@ -79,7 +80,7 @@ impl AliasedNode {
         node: NodeIndex,
         status: Option<&NodeStatus>,
     ) -> bool {
-        self.is_verified.load(Ordering::Relaxed)
+        *self.evidence.lock() == AliasEvidence::Verified
             || !self.is_direct() && status.is_some_and(|status| identifies(view, node, status))
     }
 
@@ -94,7 +95,8 @@ impl AliasedNode {
     ) -> Result<bool, ConfigError> {
         let was_direct = self.is_direct();
         if status.is_some_and(|status| is_listed(view, node, status)) {
-            self.is_verified.fetch_or(!was_direct, Ordering::Relaxed);
+            let mut evidence = self.evidence.lock();
+            *evidence = evidence.after_listed_answer(!was_direct);
             return Ok(false);
         }
         // A verified alias is checked too: it may lead to a primary that has been replaced since.
@@ -103,23 +105,22 @@ impl AliasedNode {
         } else {
             status.cloned()
         };
-        let basis = Some(Basis {
+        let basis = Basis {
             view: view.id(),
             at_alias: at_alias.clone(),
             in_use: status.cloned(),
-        });
-        if *self.basis.lock() == basis {
+        };
+        let is_current =
+            |(known, expiry): &(Basis, Instant)| *known == basis && clock::now() < *expiry;
+        if self.basis.lock().as_ref().is_some_and(is_current) {
             return Ok(false);
         }
         let direct = self.direct.get().cloned().map_or_else(connect, Ok)?;
         let at_view_address = ask_status(&*direct).await;
         let (at_alias, at_view_address) = (at_alias.as_ref(), at_view_address.as_ref());
-        let evidence = if self.is_verified.load(Ordering::Relaxed) {
-            AliasEvidence::Verified
-        } else if is_translated {
-            AliasEvidence::OfOtherNode
-        } else {
-            AliasEvidence::None
+        let evidence = match *self.evidence.lock() {
+            AliasEvidence::None if is_translated => AliasEvidence::OfOtherNode,
+            own => own,
         };
         let is_direct = rejects_alias(view, node, at_alias, at_view_address, evidence);
         // T9 asks the view's sentinels, even if they were silent just now.
@@ -133,7 +134,7 @@ impl AliasedNode {
             events::outdated_address(&member.name, &self.alias.address(), &member.address);
         }
         self.is_direct.store(is_direct, Ordering::Release);
-        *self.basis.lock() = basis;
+        *self.basis.lock() = Some((basis, clock::now() + view.view_lease()));
         Ok(is_direct != was_direct)
     }
 }

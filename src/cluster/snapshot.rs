@@ -15,7 +15,9 @@ use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::foreign_views::{ForeignViews, ServerView};
 use crate::proto::membership::identity::{identify, is_listed, supersedes};
-use crate::proto::membership::missed_change::{may_be_outdated, may_have_joined, prefers_stored};
+use crate::proto::membership::missed_change::{
+    continues_under_new_name, may_be_outdated, may_have_joined, prefers_stored,
+};
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{
@@ -252,8 +254,8 @@ impl<'p> ClusterSnapshot<'p> {
 
     /// Returns the newest served view after `known`, if any.
     ///
-    /// A view of another cluster is ignored, because its server may have been reused. If a majority
-    /// of the nodes belongs to that cluster, however, it has replaced the known one (B6).
+    /// A view of another cluster is ignored, because its server may have been reused, unless that
+    /// cluster has replaced the known one (B6).
     pub(crate) async fn successor(&self, known: &View) -> Option<View> {
         for id in self.served() {
             if id.epoch <= known.id().epoch {
@@ -262,7 +264,10 @@ impl<'p> ClusterSnapshot<'p> {
             let Some(view) = self.fetch(id).await else {
                 continue;
             };
-            if view.cluster() == known.cluster() || self.majority_belongs_to(&view, known) {
+            if view.cluster() == known.cluster()
+                || self.majority_belongs_to(&view, known)
+                || continues_under_new_name(known, &view, |name| self.status(name))
+            {
                 return Some(view);
             }
             events::foreign(id);

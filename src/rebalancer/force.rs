@@ -15,7 +15,7 @@ use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::Error;
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::topology::Topology;
-use crate::proto::membership::transition::{Obstacle, quarantine};
+use crate::proto::membership::transition::{Obstacle, quarantine_with_view};
 use crate::proto::membership::view::{Nonces, View};
 use crate::proto::node::message::{NodeStatus, ViewId};
 use crate::proto::quorum::majority;
@@ -157,7 +157,7 @@ impl Rebalancer {
             return Err(RebalanceError::Superseded { view });
         }
         let statuses = snapshot.complete().unwrap_or_default();
-        stop_abandoned(&answering).await;
+        stop_abandoned(&answering, &before).await;
         events::forced(&abandoned);
         let caller = BootstrapCaller {
             listener: &Listener::silent(),
@@ -296,11 +296,15 @@ async fn later_view(
     Ok(None)
 }
 
-/// Tries to quarantine the abandoned nodes that still respond.
-async fn stop_abandoned(answering: &[NodeHandle]) {
+/// Tries to quarantine the abandoned nodes that still respond. They keep `view`, which leads
+/// outdated clients to the remaining nodes.
+async fn stop_abandoned(answering: &[NodeHandle], view: &View) {
     let snapshot = ClusterSnapshot::poll_all(answering).await;
     let stop = |(handle, status): (&NodeHandle, &NodeStatus)| {
-        (handle.clone(), quarantine(status, fresh_nonce()))
+        (
+            handle.clone(),
+            quarantine_with_view(status, fresh_nonce(), view),
+        )
     };
     // The caller has accepted the risk that a node keeps serving.
     let _ = send_all(snapshot.answers().map(stop)).await;

@@ -1,12 +1,12 @@
-//! A member that was cut off during a change, and still serves the old view (PROTOCOL T10).
+//! Members and configuration files that have missed a membership change (PROTOCOL T10, P10, C11).
 
 use ringlock::{Config, Router};
 use ringlock_test_support::RedisServer;
-use ringlock_test_support::proxy::{Mode, Proxy};
+use ringlock_test_support::proxy::{Mode, Proxy, Target};
 
 use crate::membership::SHORT;
 use crate::snapshots::{change, save, succeed};
-use crate::testbed::Testbed;
+use crate::testbed::{Testbed, until};
 
 const FORCE: &str = "ringlock force --i-promise-they-never-return";
 
@@ -56,6 +56,11 @@ impl Deployment {
     fn set_new_nodes(&self, mode: Mode) {
         self.proxies[3..].iter().for_each(|proxy| proxy.set(mode));
     }
+}
+
+fn until_quarantined(server: &RedisServer) {
+    let serves = || redis::Cmd::exists("ringlock!id").query::<bool>(&mut server.client());
+    until("the server is quarantined", || !serves().unwrap());
 }
 
 #[test]
@@ -167,5 +172,109 @@ fn a_job_on_the_surviving_node_learns_that_the_cluster_needs_init() {
     assert!(
         says("confirm the view") && says("run `ringlock init`"),
         "{run:?}"
+    );
+}
+
+#[test]
+fn a_retired_server_leads_to_its_cluster_while_it_waits_to_join_again() {
+    let mut testbed = Testbed::short(3, 1, 1);
+    let [a, b, c] = &testbed.urls()[..] else {
+        unreachable!("three servers were started")
+    };
+    change(&testbed, &format!("replace a --by b --url {b}"));
+    succeed(
+        &testbed,
+        &format!("ringlock --nodes {b} plan add a --url {a} --and add c --url {c} --out plan.json"),
+    );
+    testbed.servers[2].kill();
+    let mut apply = testbed
+        .command(&["--nodes", b, "apply", "plan.json"])
+        .spawn()
+        .unwrap();
+    until_quarantined(&testbed.servers[0]);
+    apply.kill().unwrap();
+    apply.wait().unwrap();
+    let run = testbed.shell(&format!(
+        "ringlock --nodes {b} exec k --ttl 1s -- ringlock exec k --wait 2s -- true"
+    ));
+    assert!(run.stderr.contains("k is held by"), "{run:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_does_not_return_to_the_address_from_before_a_move() {
+    for is_reused in [false, true] {
+        let mut testbed = Testbed::new(2, 1);
+        let target = Target::new(testbed.servers[0].socket());
+        let old = Proxy::on(
+            testbed.file().with_extension("sock"),
+            target.clone(),
+            Mode::Pass,
+        );
+        testbed.configure(&[old.url()], 1, SHORT);
+        succeed(&testbed, "ringlock init --now");
+        change(&testbed, &format!("move a --url {}", testbed.urls()[0]));
+        let router = Router::connect(Config::load(testbed.file()).unwrap())
+            .await
+            .unwrap();
+        old.set(Mode::Cut);
+        let before = router.acquire("k").await.unwrap().fence();
+        if is_reused {
+            target.set(testbed.servers[1].socket());
+            old.set(Mode::Pass);
+        }
+        testbed.servers[0].restart();
+        let guard = router.acquire("k").await.unwrap();
+        assert!(guard.fence() > before && testbed.get(0, "k").is_some());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_follows_a_bootstrap_in_which_half_of_the_nodes_moved() {
+    let mut testbed = Testbed::new(2, 1);
+    let (old, urls) = (
+        Proxy::in_mode(testbed.servers[0].socket(), Mode::Pass),
+        testbed.urls(),
+    );
+    testbed.configure(&[old.url(), urls[1].clone()], 1, SHORT);
+    let router = Router::connect(Config::load(testbed.file()).unwrap())
+        .await
+        .unwrap();
+    old.set(Mode::Cut);
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    testbed.configure(&urls, 1, SHORT);
+    succeed(&testbed, "ringlock readmit --wait");
+    change(&testbed, &format!("move a --url {}", urls[0]));
+    for key in 0..16 {
+        drop(router.acquire(format!("k{key}")).await.unwrap());
+    }
+}
+
+#[test]
+fn status_names_a_stored_member_that_the_file_lacks() {
+    let mut testbed = Testbed::short(3, 2, 1);
+    change(
+        &testbed,
+        &format!("replace b --by c --url {}", testbed.urls()[2]),
+    );
+    testbed.servers.iter().for_each(save);
+    testbed.servers.iter_mut().for_each(RedisServer::restart);
+    let (human, _) = testbed.both(&["status"], 4);
+    assert!(human.contains("the stored view also has c at"), "{human}");
+}
+
+#[test]
+fn status_does_not_advise_starting_the_nodes_of_an_unfinished_force() {
+    let mut testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"60s\"");
+    testbed.servers[1].kill();
+    let arguments = ["force", "--abandon", "b", "--i-promise-they-never-return"];
+    let mut force = testbed.command(&arguments).spawn().unwrap();
+    until_quarantined(&testbed.servers[0]);
+    force.kill().unwrap();
+    force.wait().unwrap();
+    let (human, _) = testbed.both(&["status"], 4);
+    assert!(
+        human.contains("keep the abandoned nodes down") && !human.contains("start b"),
+        "{human}"
     );
 }

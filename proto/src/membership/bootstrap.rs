@@ -28,6 +28,7 @@ pub use self::goal::{Goal, diverges};
 pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};
 use crate::lease::FORCE_EPOCH_GAP;
+use crate::membership::cluster_name::{origin, renewed};
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::requests::{adopt_under, quarantine, quarantine_with_view};
@@ -260,7 +261,9 @@ impl Bootstrap {
     pub fn on_joining_nodes(&mut self, latest: Option<View>) {
         self.joining.clear();
         let cluster = self.goal.known_view.as_ref().map(View::cluster);
-        if let Some(view) = latest.filter(|view| Some(view.cluster()) == cluster) {
+        if let Some(view) =
+            latest.filter(|view| Some(origin(view.cluster())) == cluster.map(origin))
+        {
             self.learn(view);
         }
     }
@@ -492,7 +495,7 @@ impl Bootstrap {
         })
     }
 
-    fn view(&self, required: Requirements, name: &str) -> Result<View, TopologyError> {
+    fn view(&self, required: Requirements, fresh: &str) -> Result<View, TopologyError> {
         // T4, F2: the margins cover views that nobody saw.
         let margin = match required {
             Requirements { epoch: 0, .. } => 1,
@@ -505,7 +508,8 @@ impl Bootstrap {
             .epoch
             .saturating_add(margin)
             .max(self.clock_epoch.0);
-        let topology = self.goal.topology.clone().named(name);
+        let name = renewed(self.goal.known_view.as_ref().map(View::cluster), fresh);
+        let topology = self.goal.topology.clone().named(&name);
         let is_member = |server: &&Server| topology.nodes.iter().any(|n| n.name == server.name);
         let nonces: Nonces = (self.servers.iter().filter(is_member))
             .filter_map(|server| Some((server.name.clone(), server.status.nonce.clone()?)))

@@ -64,7 +64,7 @@ impl ChangeOrder {
             match find_node(to, name) {
                 None => Some(format!("shut down the server of node {name}")),
                 Some(new) => (new.address != *address)
-                    .then(|| format!("close the old address of node {name}, {address}, unless the new one leads there (as sentinels or a proxy may)")),
+                    .then(|| format!("close the old address of node {name}, {address}, unless the new one leads there (as sentinels or a proxy may); first restart any process that was started with the old address after the apply")),
             }
         });
         Self {

@@ -9,6 +9,9 @@ use crate::membership::topology::Topology;
 /// Separator between a cluster's name and the prefix of its keys.
 const PREFIX_SEPARATOR: char = '/';
 
+/// Separator between the [`origin`] of a cluster and the part of its name that a bootstrap renews.
+const ORIGIN_SEPARATOR: char = '.';
+
 /// Maximum recorded length of an escaped prefix; far below `MAX_TEXT`.
 const MAX_PREFIX_LEN: usize = 256;
 
@@ -78,6 +81,20 @@ impl Topology {
             (Some(own), Some(others)) => own == others,
             _ => true,
         }
+    }
+}
+
+/// Returns the name that the cluster called `cluster` got at its first start (B6).
+pub(super) fn origin(cluster: &str) -> &str {
+    let mut parts = cluster.split([ORIGIN_SEPARATOR, PREFIX_SEPARATOR]);
+    parts.next().unwrap_or_default()
+}
+
+/// Returns the name for a bootstrapped cluster, which keeps the origin of the `earlier` name.
+pub(super) fn renewed(earlier: Option<&str>, fresh: &str) -> String {
+    match earlier {
+        Some(earlier) => format!("{}{ORIGIN_SEPARATOR}{fresh}", origin(earlier)),
+        None => fresh.into(),
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::escape::for_display;
 use crate::membership::identity::{identify, is_stopped_by};
 use crate::membership::loss_waits::restart_wait;
+use crate::membership::quarantine_record::QuarantineRecord;
 use crate::membership::topology::Node;
 use crate::membership::view::View;
 use crate::node::message::NodeStatus;
@@ -27,9 +28,10 @@ pub struct ServerView {
 }
 
 impl ServerView {
-    /// Returns true if the server has left the cluster, and keeps the view only to redirect clients.
-    fn is_retired(&self) -> bool {
-        self.status.serving.is_some() && identify(&self.view, &self.status).is_none()
+    /// Returns true if the server is not a member of its view, and keeps it only to redirect clients.
+    fn is_referral(&self) -> bool {
+        QuarantineRecord::from_status(&self.status).is_none()
+            && identify(&self.view, &self.status).is_none()
     }
 
     fn conflicts_with(&self, stopped: &[Node]) -> bool {
@@ -52,7 +54,7 @@ impl ForeignViews {
     pub fn new(known: &View, found: impl IntoIterator<Item = ServerView>) -> Self {
         let is_foreign = |it: &ServerView| {
             it.view.cluster() != known.cluster()
-                && (known.index_of(&it.node).is_some() || !it.is_retired())
+                && (known.index_of(&it.node).is_some() || !it.is_referral())
         };
         Self(found.into_iter().filter(is_foreign).collect())
     }

@@ -113,6 +113,21 @@ pub enum AliasEvidence {
     OfOtherNode,
     /// The listed server has answered at this alias.
     Verified,
+    /// The node has answered at the view's address but not at the alias, which may be outdated.
+    Contradicted,
+}
+
+impl AliasEvidence {
+    /// Returns the evidence after the listed server has answered, at the alias or else at the view's
+    /// address. A contradiction is final: the view's address is known to work for this process.
+    #[must_use]
+    pub fn after_listed_answer(self, is_at_alias: bool) -> Self {
+        if is_at_alias && self != Self::Contradicted {
+            Self::Verified
+        } else {
+            Self::Contradicted
+        }
+    }
 }
 
 /// Returns true if `node` must be reached at the view's address instead of its alias.
@@ -141,7 +156,7 @@ pub fn rejects_alias(
         AliasEvidence::Verified => false,
         // D18: where neither server has any state, the view's address is authoritative.
         AliasEvidence::OfOtherNode => at_view_address.is_some(),
-        AliasEvidence::None => true,
+        AliasEvidence::None | AliasEvidence::Contradicted => true,
     }
 }
 

@@ -5,6 +5,7 @@
 //! cluster runs on nodes that the old view does not name. A bootstrap or `force` of the old view
 //! would create a second cluster.
 
+use crate::membership::cluster_name::origin;
 use crate::membership::identity::{identifies, is_listed, is_same_server, supersedes};
 use crate::membership::recovery::{VoteOutlook, vote_outlook};
 use crate::membership::topology::Node;
@@ -29,6 +30,21 @@ pub fn may_have_joined<'s>(
     !view
         .members()
         .any(|member| is_same_node(member, configured))
+        && may_be_outdated(view, status)
+}
+
+/// Returns true if a member of `view` serves `later`, which a bootstrap of the same cluster has
+/// renamed, and `view` cannot be confirmed (B6). The other members may have moved or left since, so
+/// that the process would never find a majority of them in `later`.
+pub fn continues_under_new_name<'s>(
+    view: &View,
+    later: &View,
+    status: impl Fn(&str) -> Option<&'s NodeStatus>,
+) -> bool {
+    let serves_later =
+        |member: &Node| status(&member.name).and_then(NodeStatus::served) == Some(later.id());
+    origin(later.cluster()) == origin(view.cluster())
+        && view.members().any(serves_later)
         && may_be_outdated(view, status)
 }
 

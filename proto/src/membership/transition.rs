@@ -45,7 +45,7 @@ use crate::membership::abort::TransitionStop;
 use crate::membership::foreign_views::ForeignViews;
 use crate::membership::observation::NodeObservation;
 pub use crate::membership::obstacle::Obstacle;
-pub use crate::membership::requests::{adopt, adopt_under, quarantine, seal};
+pub use crate::membership::requests::{adopt, adopt_under, quarantine, quarantine_with_view, seal};
 use crate::membership::topology::{Topology, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{NodeState, NodeStatus, Nonce, Request, ViewId};
@@ -781,14 +781,6 @@ mod tests {
         nonces
     }
 
-    fn quarantine_of(nonce: Option<&str>, view: Option<ViewId>, fresh: &str) -> Request {
-        Request::Quarantine {
-            expected_nonce: nonce.map(Into::into),
-            expected_view: view,
-            nonce: fresh.into(),
-        }
-    }
-
     /// Returns the request that quarantines a member under the script's view.
     fn member_quarantine(
         script: &Script,
@@ -1050,8 +1042,8 @@ mod tests {
         let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         script.serve(&OLD);
         script.sees("d", absent());
-        let request = ("d".into(), quarantine_of(None, None, "fresh 1"));
-        assert_eq!(script.reports(), [request]);
+        let request = quarantine_with_view(&absent(), "fresh 1".into(), &stable(4, &OLD));
+        assert_eq!(script.reports(), [("d".into(), request)]);
         script.sees("d", quarantined("fresh 1"));
         let nonces = nonces_but(&OLD, &[("d", "fresh 1")]);
         let next = View::joint(5, topology(&OLD), topology(&NEW), 5, &nonces).unwrap();
@@ -1100,7 +1092,11 @@ mod tests {
         // A member may not be removed from the view that it serves.
         script.sees("b", serving("old", view_id(3)));
         script.sees("d", serving("old", view_id(3)));
-        let request = quarantine_of(Some("old"), Some(view_id(3)), "fresh 1");
+        let request = quarantine_with_view(
+            &serving("old", view_id(3)),
+            "fresh 1".into(),
+            &stable(4, &OLD),
+        );
         assert_eq!(script.reports(), [("d".into(), request)]);
         script.sees("d", quarantined("nonce of d"));
         assert_same(&script.proposes(), &joint(5, &OLD, &NEW, 5));

@@ -76,7 +76,7 @@ fn each_change_has_its_order() {
     );
     check(
         |to| to.nodes[0].address = "memory://z".into(),
-        r#"APPLY | [[node]] "a": set url = "memory://z" | close the old address of node a, memory://a, unless the new one leads there (as sentinels or a proxy may)"#,
+        r#"APPLY | [[node]] "a": set url = "memory://z" | close the old address of node a, memory://a, unless the new one leads there (as sentinels or a proxy may); first restart any process that was started with the old address after the apply"#,
     );
     check(
         replace_d,

@@ -207,7 +207,8 @@ impl Transition {
     /// other member stores the view and the requirements that a bootstrap must respect (T2).
     pub(super) fn quarantine(&self, name: &str, status: &NodeStatus, fresh: Nonce) -> Request {
         let Some(node) = self.view.index_of(name) else {
-            return quarantine(status, fresh);
+            // P10: the change may never begin, and outdated files may still name this server.
+            return quarantine_with_view(status, fresh, &self.view);
         };
         match &status.nonce {
             Some(own)

@@ -3,6 +3,7 @@
 use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::identity::{identifies, is_listed};
 use ringlock::proto::membership::missed_change::may_have_joined;
+use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::view::View;
@@ -12,6 +13,7 @@ use serde::Serialize;
 
 use super::{ClusterSnapshot, Inspection, State, ViewState};
 use crate::init_policy;
+use crate::output::printable;
 
 const READMIT: &str = "ringlock readmit --wait";
 const READMITS: &str =
@@ -36,6 +38,12 @@ pub(crate) struct Advice {
     /// The unreachable configured nodes that may have joined after the known view.
     #[serde(skip)]
     pub(crate) possible_members: Vec<String>,
+    /// The members of the stored view that the configuration lacks, if no view is served.
+    #[serde(skip)]
+    unlisted: Vec<Node>,
+    /// Whether a `force` has begun and not finished.
+    #[serde(skip)]
+    is_forcing: bool,
 }
 
 impl Advice {
@@ -48,7 +56,13 @@ impl Advice {
     pub(crate) fn lines(&self) -> Vec<String> {
         let steps = self.next.iter().zip(&self.effects);
         let steps = steps.map(|(command, effect)| format!("next: `{command}` {effect}"));
-        let mut lines: Vec<String> = steps.collect();
+        let unlisted = self.unlisted.iter().map(|Node { name, address, .. }| {
+            let [name, address] = [name, address].map(|text| printable(text.as_bytes()));
+            format!(
+                "next: check the configuration first: the stored view also has {name} at {address}"
+            )
+        });
+        let mut lines: Vec<String> = unlisted.chain(steps).collect();
         if !self.possible_members.is_empty() {
             lines.push(format!(
                 "next: before anything else, make {} reachable from here: the nodes that reply may have missed a membership change, and the cluster may be running there; remove a node from the configuration only if you know that it has left the cluster",
@@ -58,9 +72,16 @@ impl Advice {
         if !self.if_lost.is_empty() {
             let edits = self.if_lost_edits.iter();
             let edits = edits.map(|edit| format!("{edit} in every configuration file, then "));
+            let first = if self.is_forcing {
+                "a force has begun: keep the abandoned nodes down, and start any others; if the command is no longer running, repeat it".into()
+            } else {
+                format!(
+                    "start {}, with or without data, or an empty server at the same address; only if that is impossible, and the servers never return with their data",
+                    self.lost.join(", ")
+                )
+            };
             lines.push(format!(
-                "next: start {}, with or without data, or an empty server at the same address; only if that is impossible, and the servers never return with their data: {}`{}`",
-                self.lost.join(", "),
+                "next: {first}: {}`{}`",
                 edits.collect::<String>(),
                 self.if_lost.join("`, then `")
             ));
@@ -78,6 +99,12 @@ impl ClusterSnapshot<'_> {
         let mut advice = Advice::default();
         if self.served_elsewhere().is_some() {
             return advice;
+        }
+        let mut records = (self.server_reports.iter())
+            .filter_map(|it| QuarantineRecord::from_status(self.status(&it.name)?));
+        advice.is_forcing = self.view.is_none() && records.any(|it| it.requirements.is_forced);
+        if self.view.is_none() && !advice.is_forcing {
+            advice.unlisted = self.unlisted_members();
         }
         let known = self.view.as_ref().or(stored.as_ref());
         advice.possible_members = known

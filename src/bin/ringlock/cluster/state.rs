@@ -282,7 +282,7 @@ fn absent(seen: &Inspection<'_>, is_durable: bool) -> String {
     } else if seen.is_sealed() {
         "it was sealed and has restarted: a router that has run since before the seal readmits it at once, any other after max_ttl".into()
     } else if is_durable && seen.status.serving.is_some() {
-        "it has restarted, and is configured as durable: if it kept all its writes, it serves again as soon as a router with this configuration connects".into()
+        "it restarted or was replaced, and is configured as durable: after a restart with all its writes, it serves again as soon as a router with this configuration connects; otherwise it must be readmitted".into()
     } else {
         "it restarted or was replaced since it was admitted: its data may be lost, and it grants nothing".into()
     }
