@@ -189,6 +189,7 @@ fn a_retired_server_leads_to_its_cluster_while_it_waits_to_join_again() {
     testbed.servers[2].kill();
     let mut apply = testbed
         .command(&["--nodes", b, "apply", "plan.json"])
+        .current_dir(testbed.file().parent().unwrap())
         .spawn()
         .unwrap();
     until_quarantined(&testbed.servers[0]);
