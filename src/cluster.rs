@@ -4,7 +4,7 @@ mod alias;
 pub(crate) mod bootstrap;
 mod config_check;
 pub(crate) mod connect;
-mod documents;
+pub(crate) mod documents;
 pub(crate) mod driver;
 mod failover;
 pub(crate) mod fan_out;

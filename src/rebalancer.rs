@@ -17,6 +17,7 @@ mod error;
 mod evictions;
 mod executor;
 mod force;
+mod joining;
 mod plan;
 mod raise;
 mod readmit;
@@ -218,10 +219,9 @@ impl Rebalancer {
         if let Some((twin, _)) = twin {
             return refuse(format!("it is the same server as {}", twin.name));
         }
+        joining::check_stored_views(&view_nodes.view, vec![(handle, &status)]).await?;
         match self.foreign(handle, &status).await {
-            Some(view) => refuse(format!(
-                "it is a member of another cluster (view {view}): empty it first, or give this cluster another namespace"
-            )),
+            Some(view) => Err(joining::member_of_other_cluster(&handle.name, view)),
             None => {
                 if let Some(view) = status.serving {
                     plan.retired
@@ -255,7 +255,7 @@ impl Rebalancer {
     /// duration.
     ///
     /// # Errors
-    /// - [`RebalanceError::Outdated`]: nothing was changed.
+    /// - [`RebalanceError::Outdated`] and [`Newcomer`](RebalanceError::Newcomer): the view is unchanged.
     /// - [`Aborted`](RebalanceError::Aborted): the change was fully rolled back during the call.
     /// - [`Superseded`](RebalanceError::Superseded), [`Blocked`](RebalanceError::Blocked),
     ///   [`TooFewVotes`](RebalanceError::TooFewVotes) and [`Cluster`](RebalanceError::Cluster): the

@@ -252,7 +252,7 @@ each_is_caught! { Mutant;
     with_a_foreign_ttl_ignored: ForeignViewIgnored in RESUMED_WITH_SHORTER_TTL,
     with_foreign_members_ignored: ForeignViewIgnored in RESUMED_WITH_FEWER_NODES,
     with_the_higher_epoch_preferred: HigherEpochPreferred in EARLIER_SNAPSHOT,
-    with_a_joining_node_without_the_view: JoiningWithoutView in REJOINING,
+    with_a_joining_node_without_the_view: StoredViewIgnored in REJOINING,
     with_an_unreachable_node_ignored: UnreachableNodesIgnored in MISSED_CHANGE,
     with_a_force_that_ignores_a_stored_view: StoredViewIgnored in FORCED_AFTER_MISSED_CHANGE,
     with_a_force_and_a_restart_in_any_order: AddedNodesAdoptFirst in FORCE_OR_RESTART,

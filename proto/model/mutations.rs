@@ -177,21 +177,6 @@ pub(crate) fn quarantine(
     to: usize,
     mut request: Request,
 ) -> Request {
-    if scenario.is(Mutant::JoiningWithoutView)
-        && member(view, to).is_none()
-        && let Request::QuarantineWithView {
-            expected_nonce,
-            expected_view,
-            nonce,
-            ..
-        } = request
-    {
-        return Request::Quarantine {
-            expected_nonce,
-            expected_view,
-            nonce,
-        };
-    }
     if let Request::Quarantine { nonce, .. } | Request::QuarantineWithView { nonce, .. } =
         &mut request
         && scenario.is(Mutant::NoQuarantine)

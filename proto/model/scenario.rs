@@ -493,8 +493,6 @@ pub(crate) enum Mutant {
     ForeignViewIgnored,
     /// A process continues from the stored view with the highest epoch, whatever its cluster.
     HigherEpochPreferred,
-    /// A joining node is quarantined without the current view.
-    JoiningWithoutView,
 }
 
 /// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a wait, even

@@ -10,8 +10,10 @@ use crate::cluster::nodes::ViewNodes;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::Error;
+use crate::proto::membership::cluster_name::origin;
 use crate::proto::membership::foreign_views::ForeignViews;
 use crate::proto::membership::identity::is_listed;
+use crate::proto::membership::missed_change::{may_be_outdated, prefers_stored};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::NodeState;
 
@@ -67,13 +69,17 @@ pub(crate) async fn ask_other_nodes(
     let configured = others.len();
     others.retain(|other| view.index_of(&other.name).is_none());
     let snapshot = ClusterSnapshot::poll_for_successor(&others, view).await;
-    let later = match snapshot.successor(view).await {
+    let served = snapshot.successor(view).await;
+    let is_served = served.is_some();
+    let later = match served {
         Some(served) => served,
         None => snapshot.stored_view().await.ok()??,
     };
-    // A bootstrap renames a cluster. Where the configuration names no member of `view`, it is
-    // the configuration that says which cluster is this router's.
-    let is_own = later.cluster() == view.cluster() || others.len() == configured;
+    let status = |name: &str| members.status(name);
+    let is_renamed = origin(later.cluster()) == origin(view.cluster())
+        && (is_served && may_be_outdated(view, status) || prefers_stored(view, &later, status));
+    // If the configuration names no member of `view`, it decides which cluster is this router's.
+    let is_own = later.cluster() == view.cluster() || is_renamed || others.len() == configured;
     (later.id().epoch > view.id().epoch && is_own).then_some(later)
 }
 

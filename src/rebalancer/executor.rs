@@ -23,6 +23,7 @@ use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 use crate::rebalancer::{
     DEFAULT_BLOCKED_TIMEOUT, Phase, Progress, RebalanceError, Rebalancer, Report, abort_note,
+    joining,
 };
 
 /// The poll interval while the change is waiting or blocked.
@@ -111,12 +112,17 @@ impl<'a> Executor<'a> {
                 self.follow(newer, &handles)?;
                 continue;
             }
+            let registry = self.rebalancer.leases.membership.registry();
+            if joining::verify_aliases(&view, &self.goal, &snapshot, registry).await? {
+                continue;
+            }
             driver::observe(&mut self.transition, &handles, &snapshot);
-            match snapshot.foreign_views(&view, None).await {
-                Ok(foreign) => self.transition.set_foreign_views(foreign),
-                // The node has failed since the poll, which the next poll will show.
-                Err(Error::Node(cause)) => self.transition.on_refusal(&cause.node),
-                Err(error) => return Err(error.into()),
+            match self.check_stored_views(&view, &snapshot).await {
+                // The node has failed since the poll.
+                Err(RebalanceError::Cluster(Error::Node(cause))) => {
+                    self.transition.on_status(clock::now(), &cause.node, None);
+                }
+                checked => checked?,
             }
             if self.is_overtaken() {
                 return Err(self.stopped().await);
@@ -151,6 +157,18 @@ impl<'a> Executor<'a> {
             };
             clock::sleep_until(clock::now() + pause).await;
         }
+    }
+
+    /// Reads the views that a quarantine could overwrite (P10, T11).
+    async fn check_stored_views(
+        &mut self,
+        view: &View,
+        snapshot: &ClusterSnapshot<'_>,
+    ) -> Result<(), RebalanceError> {
+        joining::check_stored_views(view, snapshot.answers().collect()).await?;
+        let foreign = snapshot.foreign_views(view, None).await?;
+        self.transition.set_foreign_views(foreign);
+        Ok(())
     }
 
     /// Returns true if an abort is too late, because its joint phase has completed or another one

@@ -14,8 +14,9 @@ use crate::cluster::progress::Listener;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::Error;
 use crate::proto::membership::bootstrap::Goal;
+use crate::proto::membership::foreign_views::ForeignViews;
 use crate::proto::membership::topology::Topology;
-use crate::proto::membership::transition::{Obstacle, quarantine_with_view};
+use crate::proto::membership::transition::{Obstacle, quarantine};
 use crate::proto::membership::view::{Nonces, View};
 use crate::proto::node::message::{NodeStatus, ViewId};
 use crate::proto::quorum::majority;
@@ -29,6 +30,28 @@ use crate::telemetry::events;
 pub(super) struct Risks {
     vote: bool,
     answering: bool,
+}
+
+impl Risks {
+    /// Fails if forcing would take a risk that the caller has not accepted (F3).
+    fn check(
+        self,
+        before: &View,
+        snapshot: &ClusterSnapshot<'_>,
+        answering: &[NodeHandle],
+    ) -> Result<(), RebalanceError> {
+        if !answering.is_empty() && !self.answering {
+            let nodes = answering.iter().map(|handle| handle.name.to_string());
+            return Err(RebalanceError::StillAnswering {
+                nodes: nodes.collect(),
+            });
+        }
+        let (voters, needed) = (snapshot.voters(before), majority(before.acceptors().len()));
+        if voters >= needed && !self.vote {
+            return Err(RebalanceError::VotePossible { voters, needed });
+        }
+        Ok(())
+    }
 }
 
 /// A preview of what [`Rebalancer::force`] would do.
@@ -157,7 +180,7 @@ impl Rebalancer {
             return Err(RebalanceError::Superseded { view });
         }
         let statuses = snapshot.complete().unwrap_or_default();
-        stop_abandoned(&answering, &before).await;
+        stop_abandoned(&answering).await;
         events::forced(&abandoned);
         let caller = BootstrapCaller {
             listener: &Listener::silent(),
@@ -205,18 +228,21 @@ impl Rebalancer {
         // The refresh may fail because too few nodes are left.
         let _ = self.refreshed().await;
         let abandoned: BTreeSet<String> = abandoned.into_iter().collect();
-        let membership = &self.leases.membership;
+        let (membership, registry) = (&self.leases.membership, self.leases.membership.registry());
         let (mut view_nodes, mut others);
         // T10: the remaining nodes may know a later view than this router.
         let (snapshot, outside) = loop {
             view_nodes = self.leases.nodes();
             let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
-            others = snapshot.possible_members(&view_nodes.view, membership.registry().seeds());
+            if registry.verify_aliases(&view_nodes.view, &snapshot).await? {
+                continue;
+            }
+            others = snapshot.possible_members(&view_nodes.view, registry.seeds());
             let outside = ClusterSnapshot::poll_all(&others).await;
             let Some(later) = later_view(&view_nodes.view, &snapshot, &outside).await? else {
                 break (snapshot, outside);
             };
-            let members = membership.registry().members(&later)?;
+            let members = registry.members(&later)?;
             membership.advance_to(later, members);
         };
         let before = Arc::clone(&view_nodes.view);
@@ -239,16 +265,7 @@ impl Rebalancer {
             .filter(|handle| abandoned.contains(&*handle.name))
             .cloned()
             .collect();
-        if !answering.is_empty() && !self.risks.answering {
-            let nodes = answering.iter().map(|handle| handle.name.to_string());
-            return Err(RebalanceError::StillAnswering {
-                nodes: nodes.collect(),
-            });
-        }
-        let (voters, needed) = (snapshot.voters(&before), majority(before.acceptors().len()));
-        if voters >= needed && !self.risks.vote {
-            return Err(RebalanceError::VotePossible { voters, needed });
-        }
+        self.risks.check(&before, &snapshot, &answering)?;
         let is_left = |handle: &&NodeHandle| !abandoned.contains(&*handle.name);
         let mut left: Vec<NodeHandle> = view_nodes
             .handles()
@@ -263,21 +280,32 @@ impl Rebalancer {
         if membership.options.accepts_stored_view {
             check_all_replied(others.iter().filter(is_left), &outside)?;
         }
-        let mut goal = Goal::force(&before, topology);
-        goal.cover_configuration(&membership.options.topology);
-        let mut abandoned_nodes = membership.options.topology.nodes.clone();
-        abandoned_nodes.retain(|node| abandoned.contains(&node.name));
         let foreign = snapshot.foreign_views(&before, Some(&outside)).await?;
-        goal.cover(&foreign, &abandoned_nodes)
-            .map_err(Error::from)?;
+        let configured = &membership.options.topology;
         Ok(Assessment {
-            goal,
+            goal: goal(&before, topology, configured, &foreign, &abandoned)?,
             before,
             left,
             answering,
             abandoned,
         })
     }
+}
+
+/// Returns the goal of continuing the cluster of `before` with the `remaining` topology.
+fn goal(
+    before: &View,
+    remaining: Topology,
+    configured: &Topology,
+    foreign: &ForeignViews,
+    abandoned: &BTreeSet<String>,
+) -> Result<Goal, Error> {
+    let mut goal = Goal::force(before, remaining);
+    goal.cover_configuration(configured);
+    let mut abandoned_nodes = configured.nodes.clone();
+    abandoned_nodes.retain(|node| abandoned.contains(&node.name));
+    goal.cover(foreign, &abandoned_nodes)?;
+    Ok(goal)
 }
 
 /// Returns a view after `known` that one of its `members`, or a node `outside` it, serves or has
@@ -296,15 +324,11 @@ async fn later_view(
     Ok(None)
 }
 
-/// Tries to quarantine the abandoned nodes that still respond. They keep `view`, which leads
-/// outdated clients to the remaining nodes.
-async fn stop_abandoned(answering: &[NodeHandle], view: &View) {
+/// Tries to quarantine the abandoned nodes that still respond.
+async fn stop_abandoned(answering: &[NodeHandle]) {
     let snapshot = ClusterSnapshot::poll_all(answering).await;
     let stop = |(handle, status): (&NodeHandle, &NodeStatus)| {
-        (
-            handle.clone(),
-            quarantine_with_view(status, fresh_nonce(), view),
-        )
+        (handle.clone(), quarantine(status, fresh_nonce()))
     };
     // The caller has accepted the risk that a node keeps serving.
     let _ = send_all(snapshot.answers().map(stop)).await;

@@ -40,13 +40,13 @@ fn restart_with_data(server: &mut RedisServer) {
 }
 
 /// A router that runs only inside [`resume_until`](Self::resume_until).
-struct PausedRouter {
-    router: Router,
+pub(crate) struct PausedRouter {
+    pub(crate) router: Router,
     runtime: Runtime,
 }
 
 impl PausedRouter {
-    fn new(testbed: &Testbed, init: Init) -> Self {
+    pub(crate) fn new(testbed: &Testbed, init: Init) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let mut config = Config::load(testbed.file()).unwrap();
         config.router.init = init;
@@ -55,7 +55,7 @@ impl PausedRouter {
     }
 
     /// Tries to lock a key until `is_done` accepts the error text, or `None` for a grant.
-    fn resume_until(&self, what: &str, is_done: impl Fn(Option<String>) -> bool) {
+    pub(crate) fn resume_until(&self, what: &str, is_done: impl Fn(Option<String>) -> bool) {
         let attempt = || async {
             self.router
                 .acquire("k")

@@ -308,7 +308,7 @@ fn an_interrupted_change_is_resumed_or_aborted() {
         let add = ["add", "d", "--url", &d];
         let reported = testbed.run(&[&["plan"], &add[..]].concat()).stderr;
         assert_eq!(
-            reported.contains("the server was removed from a cluster"),
+            reported.contains("the server has been used by ringlock"),
             has_d,
             "{reported}"
         );

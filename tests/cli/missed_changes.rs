@@ -1,9 +1,10 @@
 //! Members and configuration files that have missed a membership change (PROTOCOL T10, P10, C11).
 
-use ringlock::{Config, Router};
+use ringlock::{Config, Init, Router};
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 
+use crate::lowered_epochs::PausedRouter;
 use crate::membership::SHORT;
 use crate::snapshots::{change, save, succeed};
 use crate::testbed::{Testbed, until};
@@ -278,4 +279,21 @@ fn status_does_not_advise_starting_the_nodes_of_an_unfinished_force() {
         human.contains("keep the abandoned nodes down") && !human.contains("start b"),
         "{human}"
     );
+}
+
+#[test]
+fn a_resumed_router_finds_its_renamed_cluster_on_a_configured_node() {
+    let mut testbed = Testbed::short(2, 1, 1);
+    let urls = testbed.urls();
+    testbed.configure(&urls, 1, SHORT);
+    let paused = PausedRouter::new(&testbed, Init::Wait);
+    change(&testbed, &format!("replace a --by b --url {}", urls[1]));
+    save(&testbed.servers[1]);
+    testbed.servers.iter_mut().for_each(RedisServer::restart);
+    succeed(
+        &testbed,
+        &format!("ringlock readmit --wait --nodes {}", urls[1]),
+    );
+    paused.resume_until("the key is granted", |error| error.is_none());
+    assert_eq!(&*paused.router.route("k").unwrap().owner, "b");
 }

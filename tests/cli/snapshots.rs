@@ -377,3 +377,38 @@ fn a_list_that_names_a_replaced_node_gets_a_warning() {
         assert_eq!((run.code, has_warned), (0, is_outdated), "{run:?}");
     }
 }
+
+#[test]
+fn a_member_of_another_cluster_cannot_join_while_it_is_out_of_service() {
+    let testbed = Testbed::short(1, 1, 1);
+    let other = Testbed::new(3, 1);
+    let add = format!(
+        "ringlock plan add d --url {} --out plan.json",
+        other.urls()[0]
+    );
+    succeed(&testbed, &add);
+    succeed(&other, "ringlock init --now && ringlock seal a");
+    for command in ["ringlock apply plan.json", &add] {
+        let run = testbed.shell(command);
+        let output = format!("{}{}", run.stdout, run.stderr);
+        assert!(
+            run.code != 0 && output.contains("a member of another cluster"),
+            "{run:?}"
+        );
+    }
+}
+
+#[test]
+fn apply_admits_the_planned_server_although_the_file_has_that_name_elsewhere() {
+    let testbed = Testbed::short(3, 2, 1);
+    succeed(&testbed, "ringlock drain b");
+    testbed.servers[1].flush();
+    change(&testbed, &format!("add b --url {}", testbed.urls()[2]));
+    let has_view = |server: &RedisServer| {
+        redis::Cmd::exists("ringlock!id")
+            .query(&mut server.client())
+            .unwrap()
+    };
+    let members: Vec<bool> = testbed.servers.iter().map(has_view).collect();
+    assert_eq!(members, [true, false, true]);
+}

@@ -85,7 +85,7 @@ impl Topology {
 }
 
 /// Returns the name that the cluster called `cluster` got at its first start (B6).
-pub(super) fn origin(cluster: &str) -> &str {
+pub fn origin(cluster: &str) -> &str {
     let mut parts = cluster.split([ORIGIN_SEPARATOR, PREFIX_SEPARATOR]);
     parts.next().unwrap_or_default()
 }

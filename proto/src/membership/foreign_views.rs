@@ -9,6 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::escape::for_display;
+use crate::membership::cluster_name::origin;
 use crate::membership::identity::{identify, is_stopped_by};
 use crate::membership::loss_waits::restart_wait;
 use crate::membership::quarantine_record::QuarantineRecord;
@@ -32,6 +33,12 @@ impl ServerView {
     fn is_referral(&self) -> bool {
         QuarantineRecord::from_status(&self.status).is_none()
             && identify(&self.view, &self.status).is_none()
+    }
+
+    /// Returns true if the server is a member of a cluster that is unrelated to `own`, and so must
+    /// not join `own` (P10). It may only be sealed, or waiting for its readmission.
+    pub fn belongs_elsewhere(&self, own: &View) -> bool {
+        !self.is_referral() && origin(self.view.cluster()) != origin(own.cluster())
     }
 
     fn conflicts_with(&self, stopped: &[Node]) -> bool {

@@ -33,7 +33,7 @@ pub fn may_have_joined<'s>(
         && may_be_outdated(view, status)
 }
 
-/// Returns true if a member of `view` serves `later`, which a bootstrap of the same cluster has
+/// Returns true if a member of either view serves `later`, which a bootstrap of the same cluster has
 /// renamed, and `view` cannot be confirmed (B6). The other members may have moved or left since, so
 /// that the process would never find a majority of them in `later`.
 pub fn continues_under_new_name<'s>(
@@ -44,7 +44,7 @@ pub fn continues_under_new_name<'s>(
     let serves_later =
         |member: &Node| status(&member.name).and_then(NodeStatus::served) == Some(later.id());
     origin(later.cluster()) == origin(view.cluster())
-        && view.members().any(serves_later)
+        && view.members().chain(later.members()).any(serves_later)
         && may_be_outdated(view, status)
 }
 

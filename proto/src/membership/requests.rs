@@ -18,7 +18,7 @@ pub fn quarantine(status: &NodeStatus, nonce: Nonce) -> Request {
 }
 
 /// Like [`quarantine`], and stores `view`, the latest one that the sender knows (B9).
-pub fn quarantine_with_view(status: &NodeStatus, nonce: Nonce, view: &View) -> Request {
+pub(super) fn quarantine_with_view(status: &NodeStatus, nonce: Nonce, view: &View) -> Request {
     Request::QuarantineWithView {
         expected_nonce: status.nonce.clone(),
         expected_view: status.serving,

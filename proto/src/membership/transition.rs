@@ -45,7 +45,7 @@ use crate::membership::abort::TransitionStop;
 use crate::membership::foreign_views::ForeignViews;
 use crate::membership::observation::NodeObservation;
 pub use crate::membership::obstacle::Obstacle;
-pub use crate::membership::requests::{adopt, adopt_under, quarantine, quarantine_with_view, seal};
+pub use crate::membership::requests::{adopt, adopt_under, quarantine, seal};
 use crate::membership::topology::{Topology, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{NodeState, NodeStatus, Nonce, Request, ViewId};
@@ -554,6 +554,7 @@ mod tests {
     use super::*;
     use crate::membership::placeholder::placeholder;
     use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
+    use crate::membership::requests::quarantine_with_view;
     use crate::membership::seal::sealed;
     use crate::node::message::Incarnation;
 

@@ -205,10 +205,12 @@ impl LockTable {
                 nonce,
                 epoch,
                 document,
-            } => {
-                let reply = self.quarantine(now, expected_nonce.as_ref(), *expected_view, nonce);
-                self.store_view(reply, *epoch, document)
-            }
+            } => self.quarantine_with_view(
+                now,
+                (expected_nonce.as_ref(), *expected_view),
+                nonce,
+                (*epoch, document),
+            ),
             Request::Seal {
                 view,
                 expected,
@@ -374,7 +376,7 @@ impl LockTable {
             nonce: Arc::clone(nonce),
             stamped: Arc::clone(&self.incarnation),
             view: None,
-            past_document: self.member.as_ref().and_then(Member::last_membership),
+            past_document: self.member.as_ref().and_then(Member::last_document),
             promised: None,
             accepted: None,
         });
@@ -394,8 +396,18 @@ impl LockTable {
     }
 
     /// Stores the view of a quarantine, if `reply` says that the quarantine took place.
-    fn store_view(&mut self, reply: Reply, epoch: u32, document: &Arc<str>) -> Reply {
+    fn quarantine_with_view(
+        &mut self,
+        now: Instant,
+        expected: (Option<&Nonce>, Option<ViewId>),
+        nonce: &Nonce,
+        (epoch, document): (u32, &Arc<str>),
+    ) -> Reply {
+        let was_retired = self.member.as_ref().is_some_and(Member::is_retired);
+        let reply = self.quarantine(now, expected.0, expected.1, nonce);
         if let (Reply::Done, Some(member)) = (&reply, &mut self.member) {
+            // A retired node may be joining another cluster, whose epochs are unrelated.
+            member.past_document.take_if(|_| was_retired);
             member.store(epoch, document);
         }
         reply
@@ -933,13 +945,13 @@ mod tests {
             assert!(matches!(table.apply(at(0), &request), Reply::Refused(_)));
             assert_eq!(table, before);
         }
+        let document = table.apply(at(0), &Request::Document);
         let request = quarantine(Some("n"), Some(VIEW));
         assert_eq!(table.apply(at(0), &request), Reply::Done);
         assert_eq!(table.status().standing(), NodeState::Quarantined);
-        assert_eq!(
-            table.apply(at(0), &Request::Document),
-            Reply::Document(None)
-        );
+        // The document does not list the node, which is thus retired, and keeps it all the same.
+        assert_ne!(document, Reply::Document(None));
+        assert_eq!(table.apply(at(0), &Request::Document), document);
         // Of two requests based on the same state, the second is refused.
         assert!(matches!(table.apply(at(0), &request), Reply::Refused(_)));
     }

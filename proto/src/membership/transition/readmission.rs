@@ -207,7 +207,7 @@ impl Transition {
     /// other member stores the view and the requirements that a bootstrap must respect (T2).
     pub(super) fn quarantine(&self, name: &str, status: &NodeStatus, fresh: Nonce) -> Request {
         let Some(node) = self.view.index_of(name) else {
-            // P10: the change may never begin, and outdated files may still name this server.
+            // P10: even if the change never begins, files that name this server lead to the cluster.
             return quarantine_with_view(status, fresh, &self.view);
         };
         match &status.nonce {

@@ -24,16 +24,21 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Returns the last document that lists the node. The document of a retired node only
-    /// refers clients to the cluster.
-    pub(super) fn last_membership(&self) -> Option<(u32, Arc<str>)> {
-        match &self.view {
-            Some((view, document)) => {
-                let is_listed = document.contains(&format!("\"{}\"", self.nonce));
-                is_listed.then(|| (view.epoch, Arc::clone(document)))
-            }
-            None => self.past_document.clone(),
-        }
+    /// Returns the epoch and document of the view that the node serves, or has stored.
+    pub(super) fn last_document(&self) -> Option<(u32, Arc<str>)> {
+        let adopted = self
+            .view
+            .as_ref()
+            .map(|(view, document)| (view.epoch, Arc::clone(document)));
+        adopted.or_else(|| self.past_document.clone())
+    }
+
+    /// Returns true if the node has adopted a view that does not list it.
+    pub(super) fn is_retired(&self) -> bool {
+        let quoted = format!("\"{}\"", self.nonce);
+        self.view
+            .as_ref()
+            .is_some_and(|(_, document)| !document.contains(&quoted))
     }
 
     /// Stores a view's document, unless one of the same or a later epoch is already stored.

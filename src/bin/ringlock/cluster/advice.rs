@@ -137,7 +137,13 @@ impl ClusterSnapshot<'_> {
             advice.add_removal(view);
         } else {
             advice.lost.extend(advice.possible_members.clone());
-            let topologies = view.next().into_iter().chain([view.topology()]);
+            // If only joining nodes are lost, `force` can keep the replicas by rolling back.
+            let is_old_intact = without(view.topology(), &advice.lost) == *view.topology();
+            let next = view.next().filter(|next| {
+                !is_old_intact
+                    || fewer_replicas(&without(next, &advice.lost), next.replicas).is_none()
+            });
+            let topologies = next.into_iter().chain([view.topology()]);
             advice.add_force(topologies);
         }
         advice

@@ -50,7 +50,7 @@ pub(super) async fn check_joining_nodes(
                 0 => report.ok("empty", Some(name), "the database is empty"),
                 keys if was_member => {
                     let detail =
-                        format!("the server was removed from a cluster, and holds {keys} keys");
+                        format!("the server has been used by ringlock, and holds {keys} keys");
                     report.ok("empty", Some(name), detail);
                 }
                 keys => report.warn(

@@ -20,9 +20,9 @@ if not since or serving ~= '' or member[3] or member[2] ~= ARGV[4] then
 end
 local past = math.max(tonumber(member[3] or 0) or 0, tonumber(member[4] or 0) or 0)
 local doc, doc_epoch = member[6], member[3] or member[7] or '0'
--- The document of a retired node does not list its nonce.
-if doc and member[3] and not string.find(doc, '"' .. nonce .. '"', 1, true) then doc = false end
-if #ARGV == 8 and (not doc or tonumber(ARGV[6]) > (tonumber(doc_epoch) or 0)) then
+-- The document of a retired node does not list its nonce, and any given view replaces it.
+local is_retired = doc and member[3] and not string.find(doc, '"' .. nonce .. '"', 1, true)
+if #ARGV == 8 and (not doc or is_retired or tonumber(ARGV[6]) > (tonumber(doc_epoch) or 0)) then
   doc, doc_epoch = ARGV[7], ARGV[6]
 end
 redis.call('DEL', KEYS[1], KEYS[2], KEYS[3])

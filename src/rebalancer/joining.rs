@@ -1,0 +1,66 @@
+//! Checking that the servers which join a cluster are the planned ones (C11), and free to join (P10).
+
+use crate::cluster::documents;
+use crate::cluster::nodes::NodeHandle;
+use crate::cluster::registry::NodeRegistry;
+use crate::cluster::snapshot::ClusterSnapshot;
+use crate::proto::membership::transition::Goal;
+use crate::proto::membership::view::View;
+use crate::proto::node::message::{NodeStatus, ViewId};
+use crate::rebalancer::error::RebalanceError;
+
+/// Stands in for the nonce of a node that no server can identify itself as yet.
+const UNASSIGNED_NONCE: &str = "unassigned";
+
+/// Chooses the address of each member of `view`, and of each node that `goal` adds: the configuration
+/// may still have an earlier node of that name. Returns true if a choice has changed.
+pub(super) async fn verify_aliases(
+    view: &View,
+    goal: &Goal,
+    snapshot: &ClusterSnapshot<'_>,
+    registry: &NodeRegistry,
+) -> Result<bool, RebalanceError> {
+    let mut planned = None;
+    if let (Goal::Reach { to, .. }, None) = (goal, view.next()) {
+        let (mut nonces, mut has_alias) = (view.nonces(), false);
+        for node in to
+            .nodes
+            .iter()
+            .filter(|it| view.index_of(&it.name).is_none())
+        {
+            let handle = registry.member(&node.name, &node.address)?;
+            has_alias |= handle.node.address() != node.address;
+            nonces.insert(node.name.clone(), UNASSIGNED_NONCE.into());
+        }
+        if has_alias {
+            let (epoch, from) = (view.id().epoch, view.topology().clone());
+            planned = Some(View::joint(epoch, from, to.clone(), epoch, &nonces)?);
+        }
+    }
+    Ok(registry
+        .verify_aliases(planned.as_ref().unwrap_or(view), snapshot)
+        .await?)
+}
+
+/// Fails if one of the `servers` outside `view` serves nothing at the moment, but is a member of
+/// another cluster.
+pub(super) async fn check_stored_views(
+    view: &View,
+    mut servers: Vec<(&NodeHandle, &NodeStatus)>,
+) -> Result<(), RebalanceError> {
+    servers.retain(|(it, status)| view.index_of(&it.name).is_none() && status.served().is_none());
+    let stored = documents::read(servers).await?;
+    match stored.iter().find(|it| it.belongs_elsewhere(view)) {
+        Some(found) => Err(member_of_other_cluster(&found.node, found.view.id())),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn member_of_other_cluster(name: &str, view: ViewId) -> RebalanceError {
+    RebalanceError::Newcomer {
+        name: name.into(),
+        reason: format!(
+            "it is a member of another cluster (view {view}): empty it first, or give this cluster another namespace"
+        ),
+    }
+}
