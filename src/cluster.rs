@@ -22,5 +22,6 @@ pub(crate) mod registry;
 mod restart;
 pub(crate) mod snapshot;
 mod timing;
+mod tolerance;
 
 pub use progress::ConnectProgress;

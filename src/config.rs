@@ -96,9 +96,9 @@ pub struct Config {
     /// Whether `nodes` are only seed addresses, and any topology of their cluster is accepted.
     #[serde(skip)]
     pub(crate) only_seeds: bool,
-    /// Whether the router may connect with a view that is stored on the servers but not served.
+    /// See [`for_force`](Self::for_force).
     #[serde(skip)]
-    pub(crate) accepts_stored_view: bool,
+    pub(crate) is_for_force: bool,
     /// The file that the configuration was loaded from.
     #[serde(skip)]
     pub(crate) origin: Origin,
@@ -386,11 +386,12 @@ impl Config {
     }
 
     /// Lets a router connect although no node serves a view, if the servers have stored one.
-    /// Such a router locks nothing; `ringlock force` uses it.
+    /// Otherwise its first start also waits for the leases of abandoned nodes (F1). Such a router
+    /// locks nothing; `ringlock force` uses it.
     #[doc(hidden)]
     #[must_use]
-    pub fn accepting_stored_view(mut self) -> Self {
-        self.accepts_stored_view = true;
+    pub fn for_force(mut self) -> Self {
+        self.is_for_force = true;
         self
     }
 

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use crate::clock::{self, StallAwareTimeout};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::data_loss::OnDataLoss;
+use crate::proto::membership::identity::ExpectedMember;
 pub use crate::proto::node::message::{Answer, Reply, Request};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeState};
 use crate::proto::time::Instant;
@@ -114,6 +115,10 @@ pub trait Node: fmt::Debug + Send + Sync {
     /// Sets what the cluster does after a data loss, under the view that is used from now on.
     #[doc(hidden)]
     fn set_on_data_loss(&self, _setting: OnDataLoss) {}
+
+    /// Sets the member that new connections must lead to.
+    #[doc(hidden)]
+    fn set_expected_member(&self, _member: &ExpectedMember) {}
 
     /// Returns true if the node's server evicts locks when its memory is full.
     #[doc(hidden)]

@@ -144,6 +144,11 @@ impl Explored {
             Source::ForceByCommand(plan) => {
                 return Some((self.forced_goal(world, plan)?, plan.homes()));
             }
+            Source::ForceWithoutView(plan) => {
+                let is_empty = |home: usize| faults::status(&world.nodes[home]).nonce.is_none();
+                let goal = Goal::force_without_view(plan.topology(), true);
+                return plan.homes().all(is_empty).then(|| (goal, plan.homes()));
+            }
             Source::File(plan) => (plan, true),
             Source::Urls(plan) => (plan, false),
         };
@@ -261,6 +266,10 @@ impl Explored {
             Stage::Idle => {
                 starter.tries += 1;
                 let (goal, servers) = self.goal(world, who).unwrap();
+                if let Source::ForceWithoutView(plan) = self.source(who) {
+                    // D15: the abandoned nodes are stopped before the force begins.
+                    world.nodes[..plan.nodes.0].fill(Shared::new(LockTable::new("stopped")));
+                }
                 if self.scenario.is(Mutant::ShownBefore) {
                     starter.early_data_ages = self.data_ages(world);
                 }

@@ -6,7 +6,7 @@ use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::NodeState;
 
 use crate::cluster::{Plan, home_of, name};
-use crate::deployments::RETIRED_URL;
+use crate::deployments::{ONE_NODE, ONE_URL_ALONE, RETIRED_URL};
 use crate::faults;
 use crate::losses::LOST_AFTER_CHANGE;
 use crate::properties::{Claim, Seen};
@@ -62,6 +62,31 @@ pub(crate) const REJOINING: Scenario = Scenario {
     ..RETIRED_URL
 };
 
+const THIRD_NODE: Plan = Plan {
+    nodes: (2, 3),
+    ..ONE_NODE
+};
+
+/// An operator continues with an empty node, and a job's file already names only that node. The
+/// holder got its lease from an abandoned node.
+pub(crate) const FORCED_WITHOUT_VIEW: Scenario = Scenario {
+    name: "force on an empty node",
+    replicas: 1,
+    horizon: 3,
+    loss: Some(Loss::Wipe),
+    loss_tick: Some(0),
+    losable: &[2],
+    has_data_ages: true,
+    starters: &[1, 1],
+    sources: &[
+        Source::ForceWithoutView(THIRD_NODE),
+        Source::File(THIRD_NODE),
+    ],
+    claims: &[Claim::Exclusion],
+    coverage: &[Seen::Granted, Seen::Moved],
+    ..ONE_URL_ALONE
+};
+
 impl Explored {
     /// Whether a process that lists the nodes of `plan` must wait for one that it cannot reach.
     pub(crate) fn awaits_configured_node(&self, world: &World, view: &View, plan: Plan) -> bool {
@@ -111,6 +136,7 @@ impl Explored {
 }
 
 each_holds! {
+    a_force_on_an_empty_node_breaks_no_claim: FORCED_WITHOUT_VIEW,
     a_rejoining_server_breaks_no_claim: REJOINING,
     a_missed_change_breaks_no_claim: MISSED_CHANGE,
     a_force_after_a_missed_change_breaks_no_claim: FORCED_AFTER_MISSED_CHANGE,

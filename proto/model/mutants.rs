@@ -32,7 +32,9 @@ use crate::losses::{
 };
 use crate::lowered_epochs::{EARLIER_SNAPSHOT, RESUMED_WITH_FEWER_NODES, RESUMED_WITH_SHORTER_TTL};
 use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
-use crate::missed_changes::{FORCED_AFTER_MISSED_CHANGE, MISSED_CHANGE, REJOINING};
+use crate::missed_changes::{
+    FORCED_AFTER_MISSED_CHANGE, FORCED_WITHOUT_VIEW, MISSED_CHANGE, REJOINING,
+};
 use crate::pipelined::{PARTS, PARTS_VIEWS};
 use crate::restarts::RESTARTS;
 use crate::retained::{
@@ -253,6 +255,7 @@ each_is_caught! { Mutant;
     with_foreign_members_ignored: ForeignViewIgnored in RESUMED_WITH_FEWER_NODES,
     with_the_higher_epoch_preferred: HigherEpochPreferred in EARLIER_SNAPSHOT,
     with_a_joining_node_without_the_view: StoredViewIgnored in REJOINING,
+    with_the_record_of_a_force_ignored: RecordIgnored in FORCED_WITHOUT_VIEW,
     with_an_unreachable_node_ignored: UnreachableNodesIgnored in MISSED_CHANGE,
     with_a_force_that_ignores_a_stored_view: StoredViewIgnored in FORCED_AFTER_MISSED_CHANGE,
     with_a_force_and_a_restart_in_any_order: AddedNodesAdoptFirst in FORCE_OR_RESTART,

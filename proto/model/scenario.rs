@@ -113,6 +113,8 @@ pub(crate) enum Source {
     Force(Plan),
     /// Like `Force`, but by a new process, which reads the view from these nodes.
     ForceByCommand(Plan),
+    /// Like `ForceByCommand`, but these nodes are empty.
+    ForceWithoutView(Plan),
 }
 
 /// A bounded scenario. By default, clients and nodes are symmetric, so interleavings that differ

@@ -20,7 +20,7 @@ use crate::node::wait_queue::WaitQueues;
 use crate::node::{self, Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::identity::{
-    AliasEvidence, identifies, is_listed, names_sentinels, rejects_alias,
+    AliasEvidence, ExpectedMember, identifies, is_listed, names_sentinels, rejects_alias,
 };
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeError, NodeState, NodeStatus, Reply, Request, ViewId};
@@ -181,6 +181,11 @@ impl Node for AliasedNode {
 
     fn hear_recalls(&self, owner: RecallId, sink: &Weak<dyn RecallSink>) -> bool {
         self.current().hear_recalls(owner, sink)
+    }
+
+    fn set_expected_member(&self, member: &ExpectedMember) {
+        self.both()
+            .for_each(|node| node.set_expected_member(member));
     }
 
     fn set_longest_ttl(&self, ttl: Duration) {

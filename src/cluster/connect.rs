@@ -3,19 +3,17 @@
 //!
 //! Any number of routers may do this at the same time, and any of them may exit at any point.
 
-use std::time::Duration;
-
-use crate::clock::{self, StallAwareTimeout};
+use crate::clock;
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome, RETRY_DELAY};
 use crate::cluster::config_check;
 use crate::cluster::driver;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::recheck::restamp_delay;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::restart::restart;
 use crate::cluster::snapshot::ClusterSnapshot;
+use crate::cluster::tolerance::{REPORT_INTERVAL, Tolerance};
 use crate::config::{ConfigError, Init};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::bootstrap::Goal;
@@ -27,13 +25,6 @@ use crate::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeErrorKind, NodeStatus};
-use crate::proto::time::Instant;
-
-/// How often the nodes that do not answer are reported.
-const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How long a connect waits for nodes before it logs a warning.
-const WARNING_DELAY: Duration = Duration::from_secs(2);
 
 const MAY_NOT_RESTART: &str = "half or more of the nodes have lost their data and init = \"never\": connect once with init = \"wait\"";
 
@@ -217,6 +208,9 @@ async fn first_start(
             view,
             with_stored_addresses(topology, view, &registry.seeds()),
         ),
+        None if options.is_for_force => {
+            Goal::force_without_view(topology, options.on_mismatch.is_some())
+        }
         None => Goal::first(topology, options.on_mismatch.is_some(), is_unused),
     };
     start(options, goal, registry, statuses).await
@@ -345,12 +339,12 @@ async fn join_latest(
     // T10: once connected, this router would bootstrap `known`. A `force` makes this check
     // later, when it knows which nodes are abandoned.
     let others = members.possible_members(&known, registry.seeds());
-    if !options.accepts_stored_view && others.iter().any(|it| seeds.status(&it.name).is_none()) {
+    if !options.is_for_force && others.iter().any(|it| seeds.status(&it.name).is_none()) {
         return Ok(Round::silent(seeds));
     }
     // A retired node serves the view that it left in, which may be long outdated.
     let is_served = members.newest().is_some() || seeds.newest().is_some() && !must_restart;
-    if !is_served && !options.accepts_stored_view {
+    if !is_served && !options.is_for_force {
         // A configured node that does not answer may serve a later view.
         let is_incomplete = |it: &&ClusterSnapshot<'_>| it.complete().is_none();
         if let Some(silent) = [members, seeds].into_iter().find(is_incomplete) {
@@ -373,7 +367,7 @@ async fn join_latest(
         return join_by_restart(options, known, registry, members, seeds).await;
     }
     // T11: a router cannot leave `known` for a view with a lower epoch, so it must not connect.
-    if !options.accepts_stored_view && (must_restart || may_be_outdated(&known, status)) {
+    if !options.is_for_force && (must_restart || may_be_outdated(&known, status)) {
         members
             .foreign_views(&known, Some(seeds))
             .await?
@@ -428,42 +422,4 @@ async fn join_by_restart(
 fn is_permanent(cause: &NodeCause) -> bool {
     matches!(&cause.cause, Cause::Failed(error)
         if matches!(error.kind(), NodeErrorKind::Denied | NodeErrorKind::Unsuitable))
-}
-
-/// How much longer a connect waits for nodes, and when it last reported them.
-struct Tolerance {
-    left: StallAwareTimeout,
-    reported_at: Option<Instant>,
-    /// When to log a warning.
-    warn_at: Option<Instant>,
-    /// Whether a round has found conflicting views. The second such round fails the connect.
-    saw_conflict: bool,
-}
-
-impl Tolerance {
-    fn new(options: &ConnectOptions) -> Self {
-        Self {
-            left: StallAwareTimeout::new(options.connect_timeout),
-            reported_at: None,
-            warn_at: None,
-            saw_conflict: false,
-        }
-    }
-
-    fn report(&mut self, causes: &[NodeCause], listener: &Listener) {
-        let now = clock::now();
-        let warn_at = *self.warn_at.get_or_insert(now + WARNING_DELAY);
-        if now >= warn_at && !self.left.is_expired() {
-            self.warn_at = Some(Instant::MAX);
-            listener.report_unreachable(causes);
-        } else if self
-            .reported_at
-            .is_some_and(|at| now < at + REPORT_INTERVAL)
-        {
-            return;
-        }
-        self.reported_at = Some(now);
-        let causes = causes.to_vec();
-        listener.report(&ConnectProgress::Unreachable { causes });
-    }
 }

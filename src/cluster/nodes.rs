@@ -15,6 +15,7 @@ use crate::node::{Node, ReplyTimeout, ReplyTo};
 use crate::proto::confirmation::Confirmations;
 use crate::proto::lease::{EPOCH_RENEWAL_THRESHOLD, Key, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
+use crate::proto::membership::identity::{ExpectedMember, may_have_new_server};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
 use crate::proto::operation::machine::{Refusal, confirms_view};
@@ -73,7 +74,11 @@ impl ViewNodes {
         refresh: Arc<RefreshSignal>,
     ) -> Self {
         let longest_ttl = view.longest_ttl();
-        for handle in &handles {
+        for (handle, node) in handles.iter().zip(view.indices()) {
+            handle.node.set_expected_member(&ExpectedMember {
+                view: Arc::clone(&view),
+                node,
+            });
             handle.node.set_longest_ttl(longest_ttl);
             handle.node.set_on_data_loss(view.on_data_loss());
         }
@@ -111,6 +116,12 @@ impl ViewNodes {
         debug_assert_eq!(handles.len(), view.len());
         let next = self.next.get_or_init(|| {
             let next = Self::new(view, handles, Arc::clone(&self.refresh));
+            // C10: this must precede the first request under the new view.
+            for node in next.view.indices() {
+                if may_have_new_server(&self.view, &next.view, node) {
+                    next.handle(node).node.reconnect_if_older(next.created_at);
+                }
+            }
             Arc::new(next.with_node_timeout(self.node_timeout))
         });
         Arc::clone(next)

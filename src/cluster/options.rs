@@ -25,8 +25,9 @@ pub(crate) struct ConnectOptions {
     pub(crate) has_adopted_prefix: bool,
     /// How many of the listed servers were found to have left the cluster.
     pub(crate) retired_seeds: usize,
-    /// Whether to connect with a view that the servers have only stored, and none serves.
-    pub(crate) accepts_stored_view: bool,
+    /// Whether the router connects for a `force`: it accepts a view that is only stored, and treats
+    /// a first start as forced.
+    pub(crate) is_for_force: bool,
 }
 
 impl ConnectOptions {

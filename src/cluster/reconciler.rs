@@ -359,7 +359,7 @@ impl Reconciler {
         }
         // T5: no node serves this view, so it may come from an old snapshot. A quarantine would
         // record the view on the server (T2), and other processes would then trust it.
-        if self.options.accepts_stored_view && snapshot.newest().is_none() {
+        if self.options.is_for_force && snapshot.newest().is_none() {
             return Ok(NextStep::default());
         }
         // T9: stop former primaries first. A later bootstrap counts the time in quarantine toward
@@ -368,7 +368,9 @@ impl Reconciler {
             return self.follow(later);
         }
         transition.set_foreign_views(foreign);
-        observations::announce_waits(transition, &mut self.announced);
+        if snapshot.can_vote(&view_nodes.view) {
+            observations::announce_waits(transition, &mut self.announced);
+        }
         self.step_transition(view_nodes, transition).await
     }
 

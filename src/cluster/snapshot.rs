@@ -16,7 +16,7 @@ use crate::node;
 use crate::proto::membership::foreign_views::{ForeignViews, ServerView};
 use crate::proto::membership::identity::{identify, is_listed, supersedes};
 use crate::proto::membership::missed_change::{
-    continues_under_new_name, may_be_outdated, may_have_joined, prefers_stored,
+    continues_under_new_name, may_be_outdated, may_continue_on, may_have_joined, prefers_stored,
 };
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::view::View;
@@ -74,12 +74,17 @@ impl<'p> ClusterSnapshot<'p> {
     }
 
     /// Polls all nodes for a [successor](Self::successor) of `known`. Returns as soon as a majority
-    /// has replied and any node serves a newer view, because leases that must be extended in that
+    /// has replied and a member serves a newer view, because leases that must be extended in that
     /// view may be about to expire.
     pub(crate) async fn poll_for_successor(handles: &'p [NodeHandle], known: &View) -> Self {
         let epoch = known.id().epoch;
-        Self::within(handles, |answer| match served(answer) {
-            Some(view) if view.epoch > epoch => Duration::ZERO,
+        Self::within(handles, |answer| match (answer, served(answer)) {
+            // Any other server may have been reused by an unrelated cluster.
+            (Ok(Reply::Status(status)), Some(view))
+                if view.epoch > epoch && identify(known, status).is_some() =>
+            {
+                Duration::ZERO
+            }
             _ => STRAGGLER_TIMEOUT,
         })
         .await
@@ -399,8 +404,9 @@ impl<'p> ClusterSnapshot<'p> {
         None
     }
 
-    /// Returns true if a majority of the nodes serve `view` or are about to. Nodes that are still
-    /// joining in `known` do not count, because a bootstrap leaves them out.
+    /// Returns true if a majority of the nodes serve `view` or are about to, and the cluster of
+    /// `known` has not continued on the others. Nodes that are still joining in `known` do not
+    /// count, because a bootstrap leaves them out.
     fn majority_belongs_to(&self, view: &View, known: &View) -> bool {
         let belongs = |(handle, status): &(&NodeHandle, &NodeStatus)| {
             let node = view.index_of(&handle.name);
@@ -415,7 +421,16 @@ impl<'p> ClusterSnapshot<'p> {
             .answers()
             .filter(belongs)
             .filter(|(it, _)| is_counted(it));
+        let may_continue = |handle: &NodeHandle| {
+            let member = known.index_of(&handle.name).map(|node| known.member(node));
+            member.is_some_and(|it| may_continue_on(known, it, self.status(&it.name), view))
+        };
         members.count() >= majority(counted)
+            && !self
+                .handles
+                .iter()
+                .filter(|it| is_counted(it))
+                .any(may_continue)
     }
 
     /// Fetches the newest view that any node serves.

@@ -34,6 +34,7 @@ use crate::config::node_url::ignored_fields;
 use crate::config::{Config, NodeConfig, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
+use crate::proto::membership::identity::ExpectedMember;
 use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
 use crate::runtime::task;
@@ -199,6 +200,10 @@ impl Node for RedisNode {
 
     fn hear_recalls(&self, owner: RecallId, sink: &Weak<dyn RecallSink>) -> bool {
         self.tracker.hear_recalls(owner, sink)
+    }
+
+    fn set_expected_member(&self, member: &ExpectedMember) {
+        *self.pipeline.expected_member.lock() = Some(member.clone());
     }
 
     fn set_longest_ttl(&self, ttl: Duration) {

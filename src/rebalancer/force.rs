@@ -277,7 +277,7 @@ impl Rebalancer {
         left.sort_by(|a, b| a.name.cmp(&b.name));
         check_all_replied(&left, &snapshot)?;
         // T10: any other router has made this check when it connected.
-        if membership.options.accepts_stored_view {
+        if membership.options.is_for_force {
             check_all_replied(others.iter().filter(is_left), &outside)?;
         }
         let foreign = snapshot.foreign_views(&before, Some(&outside)).await?;

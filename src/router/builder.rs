@@ -217,7 +217,7 @@ impl RouterBuilder {
             listener,
             has_adopted_prefix: false,
             retired_seeds: 0,
-            accepts_stored_view: config.accepts_stored_view,
+            is_for_force: config.is_for_force,
         };
         establish(&config, options, Arc::new(registry)).await
     }

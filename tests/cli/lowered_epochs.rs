@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use ringlock::Init;
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
-use ringlock::{Config, Init, Router};
 use ringlock_test_support::RedisServer;
-use tokio::runtime::{Builder, Runtime};
 
 use crate::membership::SHORT;
+use crate::paused_router::PausedRouter;
 use crate::snapshots::{change, save, succeed};
-use crate::testbed::{Testbed, until};
+use crate::testbed::Testbed;
 
 const CONFLICT: &str = "node a has a view with other members";
 
@@ -37,36 +37,6 @@ fn recreate(testbed: &Testbed, nodes: &[usize], times: &str) {
 fn restart_with_data(server: &mut RedisServer) {
     save(server);
     server.restart();
-}
-
-/// A router that runs only inside [`resume_until`](Self::resume_until).
-pub(crate) struct PausedRouter {
-    pub(crate) router: Router,
-    runtime: Runtime,
-}
-
-impl PausedRouter {
-    pub(crate) fn new(testbed: &Testbed, init: Init) -> Self {
-        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let mut config = Config::load(testbed.file()).unwrap();
-        config.router.init = init;
-        let router = runtime.block_on(Router::connect(config)).unwrap();
-        Self { router, runtime }
-    }
-
-    /// Tries to lock a key until `is_done` accepts the error text, or `None` for a grant.
-    pub(crate) fn resume_until(&self, what: &str, is_done: impl Fn(Option<String>) -> bool) {
-        let attempt = || async {
-            self.router
-                .acquire("k")
-                .wait(Duration::from_millis(50))
-                .await
-                .err()
-        };
-        until(what, || {
-            is_done(self.runtime.block_on(attempt()).map(|it| format!("{it:#}")))
-        });
-    }
 }
 
 /// Returns the record of the server's latest quarantine.

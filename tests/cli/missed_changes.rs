@@ -4,9 +4,9 @@ use ringlock::{Config, Init, Router};
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 
-use crate::lowered_epochs::PausedRouter;
 use crate::membership::SHORT;
-use crate::snapshots::{change, save, succeed};
+use crate::paused_router::PausedRouter;
+use crate::snapshots::{bootstrap_b, change, save, succeed};
 use crate::testbed::{Testbed, until};
 
 const FORCE: &str = "ringlock force --i-promise-they-never-return";
@@ -290,10 +290,31 @@ fn a_resumed_router_finds_its_renamed_cluster_on_a_configured_node() {
     change(&testbed, &format!("replace a --by b --url {}", urls[1]));
     save(&testbed.servers[1]);
     testbed.servers.iter_mut().for_each(RedisServer::restart);
-    succeed(
-        &testbed,
-        &format!("ringlock readmit --wait --nodes {}", urls[1]),
-    );
+    bootstrap_b(&testbed);
     paused.resume_until("the key is granted", |error| error.is_none());
     assert_eq!(&*paused.router.route("k").unwrap().owner, "b");
+}
+
+#[test]
+fn a_force_on_an_empty_node_needs_the_whole_file_and_makes_jobs_wait() {
+    let mut testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"60s\"");
+    testbed.servers[1].kill();
+    testbed.servers[0].restart();
+    let run = testbed.shell(&format!(
+        "{FORCE} --abandon b --nodes {}",
+        testbed.urls()[0]
+    ));
+    assert!(
+        run.code == 2 && run.stderr.contains("b is not configured"),
+        "{run:?}"
+    );
+    let arguments = ["force", "--abandon", "b", "--i-promise-they-never-return"];
+    let mut force = testbed.command(&arguments).spawn().unwrap();
+    let has_state = || redis::Cmd::exists("ringlock!m").query(&mut testbed.servers[0].client());
+    until("a is quarantined", || has_state().unwrap());
+    force.kill().unwrap();
+    force.wait().unwrap();
+    testbed.configure(&testbed.urls()[..1], 1, SHORT);
+    let run = testbed.shell("ringlock exec k --wait 100ms -- true");
+    assert!(run.code == 3 && run.stderr.contains("not ready"), "{run:?}");
 }

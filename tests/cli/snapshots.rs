@@ -20,6 +20,14 @@ pub(crate) fn change(testbed: &Testbed, change: &str) {
     succeed(testbed, "ringlock apply plan.json");
 }
 
+/// Bootstraps the cluster with a file that names only node b.
+pub(crate) fn bootstrap_b(testbed: &Testbed) {
+    let node = format!("[[node]]\nname = \"b\"\nurl = \"{}\"", testbed.urls()[1]);
+    let text = format!("[router]\nttl = \"1s\"\n{SHORT}\n{node}\n");
+    std::fs::write(testbed.file().with_file_name("b.toml"), text).unwrap();
+    succeed(testbed, "ringlock --config b.toml readmit --wait");
+}
+
 pub(crate) fn save(server: &RedisServer) {
     redis::cmd("SAVE").exec(&mut server.client()).unwrap();
 }
@@ -65,10 +73,7 @@ fn a_file_that_names_a_retired_node_still_works_after_a_bootstrap() {
     save(&testbed.servers[1]);
     testbed.servers[1].restart();
     let remaining = &testbed.urls()[1];
-    succeed(
-        &testbed,
-        &format!("ringlock readmit --wait --nodes {remaining}"),
-    );
+    bootstrap_b(&testbed);
     let mut holder = testbed.command(&["exec", "--nodes", remaining, "k", "--ttl", "1s"]);
     holder.args(["--", "sh", "-c", &format!("echo held; {WAIT}")]);
     let _holder = Job::from_command(&testbed, holder);

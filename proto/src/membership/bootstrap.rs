@@ -203,9 +203,10 @@ impl Bootstrap {
         let clocks: Vec<_> = reports.iter().map(|report| report.wall_clock).collect();
         self.clock_epoch = agreed_epoch(wall_clock, &clocks);
         let own = self.goal.requirements;
+        let continues_view = own.is_forced && self.goal.known_view.is_some();
         for (server, report) in self.servers.iter_mut().zip(reports) {
             // T5: the driver has read the views that were stored before the bootstrap began.
-            let is_outdated = server.has_later_record(&report.status, own) && !own.is_forced;
+            let is_outdated = server.has_later_record(&report.status, own) && !continues_view;
             if is_outdated || server.has_adopted(&report.status) {
                 self.stopped = Some(StopReason::Superseded);
             }
@@ -316,8 +317,13 @@ impl Bootstrap {
         Ok(Step::Adopt(Box::new(self.view(required, &fresh())?)))
     }
 
-    /// Returns true if neither this process nor any server remembers a view.
+    /// Returns true if neither this process nor any server remembers a view, and no node was
+    /// abandoned. Only then do these servers' own histories cover all earlier locks.
     pub fn is_first(&self) -> bool {
+        self.knows_no_epoch() && !self.requirements().is_forced
+    }
+
+    fn knows_no_epoch(&self) -> bool {
         self.requirements().epoch == 0 && self.unknown_cluster().is_none()
     }
 
@@ -431,7 +437,8 @@ impl Bootstrap {
         }
         let is_waived = required.epoch == 0 && self.goal.is_unused;
         // A file may describe a smaller cluster than an abandoned first start did.
-        let may_shrink = is_waived || required.epoch == 0 && self.goal.names_all_nodes;
+        let may_shrink =
+            !required.is_forced && (is_waived || required.epoch == 0 && self.goal.names_all_nodes);
         if required.members > self.goal.topology.nodes.len() && !may_shrink {
             // Another process may be about to finish the first start of the larger cluster.
             let wait = self.wait_for_leader().filter(|_| required.epoch == 0);
@@ -442,7 +449,7 @@ impl Bootstrap {
         // T4: only the time-derived epoch keeps fences above those of a cluster that left no
         // record.
         let (_, wrong_clocks) = &self.clock_epoch;
-        if self.is_first() && !is_waived && !wrong_clocks.is_empty() {
+        if self.knows_no_epoch() && !is_waived && !wrong_clocks.is_empty() {
             if self.needs_history() {
                 return Some(Step::Observe);
             }

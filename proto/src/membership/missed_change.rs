@@ -48,6 +48,23 @@ pub fn continues_under_new_name<'s>(
         && may_be_outdated(view, status)
 }
 
+/// Returns true if the cluster of `view` may have moved on with `member`, and left the servers that
+/// now serve `other` to an unrelated cluster (B6). `status` is the member's reply.
+pub fn may_continue_on(
+    view: &View,
+    member: &Node,
+    status: Option<&NodeStatus>,
+    other: &View,
+) -> bool {
+    let has_later_view = |it: &NodeStatus| {
+        it.serving
+            .is_some_and(|own| own.epoch > view.id().epoch && own != other.id())
+    };
+    origin(other.cluster()) != origin(view.cluster())
+        && !other.members().any(|it| is_same_server(it, member))
+        && status.is_none_or(has_later_view)
+}
+
 /// Returns true if a process must continue from `stored`, which a server has kept but does not
 /// serve, instead of from `view`.
 pub fn prefers_stored<'s>(

@@ -82,7 +82,7 @@ fn sample() -> Config {
             .key("/etc/redis/client.key")
             .name("redis.example"),
         only_seeds: false,
-        accepts_stored_view: false,
+        is_for_force: false,
         origin: Origin::default(),
     }
 }

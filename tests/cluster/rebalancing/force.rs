@@ -113,7 +113,15 @@ fn by_a_router_that_slept_through_another_force() {
     let (asleep, awake) = (current_thread(), current_thread());
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
-        let paused_process = asleep.block_on(connect(&cluster, 3, 1));
+        let paused_process = asleep.block_on(async {
+            drop(connect(&cluster, 3, 1).await);
+            // The router's own bootstrap would race with its force.
+            builder(&cluster, 3)
+                .init(ringlock::Init::Never)
+                .connect()
+                .await
+                .unwrap()
+        });
         let fence = awake.block_on(async {
             let router = connect(&cluster, 3, 1).await;
             (0..2).for_each(|dead| cluster.nodes[dead].stop());

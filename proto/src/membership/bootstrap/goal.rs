@@ -160,6 +160,14 @@ impl Goal {
         Self::after(view, topology, requirements)
     }
 
+    /// Creates the goal for a `force` whose remaining nodes, those of `topology`, know no view.
+    pub fn force_without_view(topology: Topology, names_all_nodes: bool) -> Self {
+        let wait = topology.max_ttl() + topology.view_lease();
+        let mut goal = Self::first(topology, names_all_nodes, false);
+        (goal.requirements.wait, goal.requirements.is_forced) = (wait, true);
+        goal
+    }
+
     /// Applies the `configured` times and permit limits to a `force` where they are stricter. The
     /// remaining nodes are a minority, and may have missed a change (F1).
     pub fn cover_configuration(&mut self, configured: &Topology) {

@@ -4,14 +4,13 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use clap::Args;
-use ringlock::proto::time::with_drift_margin;
+use ringlock::proto::membership::quarantine_record::is_for_new_cluster;
 use ringlock::rebalancer::{ForceOutlook, RebalanceError};
 use ringlock::{Change, Config, Init};
 
 use crate::change_run::{self, ChangeOptions};
 use crate::cluster::{Cluster, ServerReport};
 use crate::commands::init;
-use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output, span};
 
 /// Dangerous: continue without permanently lost nodes when too few remain for a majority.
@@ -59,10 +58,28 @@ impl Options {
         let answers = abandoned.iter().any(|report| report.seen.is_ok());
         if snapshot.view.is_some()
             || left.is_empty()
-            || !left.into_iter().all(knows_nothing)
+            || !left.iter().copied().all(knows_nothing)
             || answers && !self.risks_holders
         {
             return Ok(None);
+        }
+        // D12: an empty server cannot tell whether the cluster has further nodes that still serve.
+        let is_empty = |report: &&ServerReport<'_>| {
+            report
+                .seen
+                .as_ref()
+                .is_ok_and(|it| it.status.nonce.is_none() || is_for_new_cluster(&it.status))
+        };
+        let is_unlisted = |name: &&String| config.nodes.iter().all(|node| node.name != **name);
+        if let Some(name) = self.abandon.iter().find(is_unlisted)
+            && left.iter().all(is_empty)
+        {
+            let message = format!(
+                "nothing was done: node {name} is not configured, and the configured servers do not know the cluster's nodes"
+            );
+            return Err(Failure::new(Exit::Usage, message).next(
+                "use a configuration that lists every node of the cluster, including the lost ones",
+            ));
         }
         let mut config = config.clone();
         config.nodes.retain(|node| !is_abandoned(&node.name));
@@ -95,10 +112,22 @@ pub(crate) async fn run(
         ));
     }
     if let Some(left) = options.left_without_view(&config).await? {
-        wait_for_earlier_locks(&left, output).await?;
-        // A router may have stored its view on the servers meanwhile.
-        if let Some(left) = options.left_without_view(&config).await? {
-            return init::report_initialized(&init::connect(left, output).await?.view(), output);
+        output.note("no node has a stored view, so the cluster is recreated from the configuration; fencing tokens continue from the current time (see `ringlock raise-fences --help`)");
+        let view = init::connect(left.for_force(), output)
+            .await
+            .map_err(|failure| {
+                failure.next(
+                    "repeat the command: the remaining nodes may grant no locks until it finishes",
+                )
+            })?
+            .view();
+        // Otherwise a router has stored its view on the servers meanwhile.
+        if options
+            .abandon
+            .iter()
+            .all(|name| view.index_of(name).is_none())
+        {
+            return init::report_initialized(&view, output);
         }
     }
     let replicas = options.replicas.map(|replicas| Change::Replicas {
@@ -107,7 +136,7 @@ pub(crate) async fn run(
     });
     let (mut failure, mut is_running) = (None, false);
     let changed = change_run::run(
-        config.accepting_stored_view(),
+        config.for_force(),
         output,
         ChangeOptions::default(),
         async |rebalancer, watch| {
@@ -139,23 +168,6 @@ pub(crate) async fn run(
             .next("repeat the command: the remaining nodes may grant no locks until it finishes"),
         None => general,
     })
-}
-
-/// Waits before a new cluster starts on the nodes of `left`, none of which has a stored view.
-async fn wait_for_earlier_locks(left: &Config, output: Output) -> Result<(), Failure> {
-    // F1: the abandoned nodes may have granted locks until now, whatever the others can show.
-    let wait = with_drift_margin(left.router.max_ttl + left.router.view_lease);
-    output.note(&format!(
-        "no node has a stored view, so the cluster is recreated from the configuration; fencing tokens continue from the current time (see `ringlock raise-fences --help`); waiting {} until all earlier locks have expired",
-        span(wait)
-    ));
-    let mut interrupts = Interrupts::listen()?;
-    tokio::select! {
-        () = tokio::time::sleep(wait) => Ok(()),
-        exit = interrupts.recv() => {
-            Err(Failure::new(exit, "interrupted: nothing was done").next("repeat the command"))
-        }
-    }
 }
 
 /// Explains why `force` refuses to start, where the advice for a plan does not apply.

@@ -16,6 +16,7 @@ use crate::node::redis::pipeline::reader::ConnectionReader;
 use crate::node::redis::pipeline::state::Pipeline;
 use crate::node::redis::tracking::Tracker;
 use crate::proto::backoff::Backoff;
+use crate::proto::membership::identity::is_other_member;
 use crate::proto::node::evictions::{EvictionHistory, is_out_of_spare_epochs};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
@@ -79,7 +80,7 @@ impl ConnectionTask {
             let connected = match self.connect().await {
                 Ok(connection) => self
                     .check_evictions(&connection)
-                    .and_then(|()| check_same_member(connection, known.as_ref())),
+                    .and_then(|()| check_same_member(connection, known.as_ref(), &self.pipeline)),
                 Err(error) => Err(error),
             };
             let error = match connected {
@@ -218,18 +219,16 @@ impl ConnectionTask {
     }
 }
 
-/// Refuses a server that serves the same view as the previous one, but as another member (C10).
+/// Refuses a server that is another member than the previous server, or than the expected one (C10).
 /// This happens when an address is reassigned. The server would grant keys that the real node has
 /// granted too.
 fn check_same_member(
     connection: Connection,
     known: Option<&NodeStatus>,
+    pipeline: &Pipeline,
 ) -> Result<Connection, NodeError> {
-    let status = &connection.status;
-    let is_other = known.is_some_and(|known| {
-        known.serving.is_some() && known.serving == status.serving && known.nonce != status.nonce
-    });
-    if is_other {
+    let expected = pipeline.expected_member.lock();
+    if is_other_member(&connection.status, known, expected.as_ref()) {
         return Err(NodeError::another_member());
     }
     Ok(connection)

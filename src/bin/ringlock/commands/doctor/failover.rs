@@ -8,7 +8,7 @@
 use ringlock::proto::membership::identity::{names_redis_cluster, names_sentinels};
 
 use crate::checklist::Report;
-use crate::cluster::{ClusterSnapshot, Inspection};
+use crate::cluster::{ClusterSnapshot, Inspection, ServerReport};
 
 const CHECK: &str = "failover";
 
@@ -56,7 +56,16 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         );
         report.ok(CHECK, None, detail);
     } else {
-        let limit = match members {
+        // The nodes on one Redis Cluster primary fail over together.
+        let reports = snapshot
+            .server_reports
+            .iter()
+            .filter(|it| snapshot.is_member(&it.name));
+        let servers: Vec<_> = reports.filter_map(ServerReport::resolved_address).collect();
+        let sharing = servers
+            .iter()
+            .map(|own| servers.iter().filter(|it| *it == own).count());
+        let limit = match members.div_ceil(sharing.max().unwrap_or(1)) {
             ..=2 => {
                 "one failover can give a key two holders if the old primary keeps running".into()
             }
