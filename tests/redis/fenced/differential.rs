@@ -298,7 +298,8 @@ async fn compare_in_a_migrating_slot(edition: Edition) {
         let plain = (plain, dump(&mut source));
 
         reset(&mut source, rng.random_bool(0.9));
-        let share = [0.0, 0.0, 0.3, 1.0][rng.random_range(0..4)];
+        // Taken in turn, so that the number of refusals depends little on the seed.
+        let share = [0.0, 0.0, 0.3, 1.0][case / 2 % 4];
         pair.begin_migration(RESOURCE, |_| rng.random_bool(share));
         let reply = send(&batch, Some(STORED), data).await;
         let mut after = dump(&mut source);
