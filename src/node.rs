@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::clock::{self, StallAwareTimeout};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::data_loss::OnDataLoss;
-use crate::proto::membership::identity::ExpectedMember;
+use crate::proto::membership::member_check::ExpectedMember;
 pub use crate::proto::node::message::{Answer, Reply, Request};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeState};
 use crate::proto::time::Instant;
@@ -116,7 +116,7 @@ pub trait Node: fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn set_on_data_loss(&self, _setting: OnDataLoss) {}
 
-    /// Sets the member that new connections must lead to.
+    /// Sets the member that connections must lead to, and replaces one that may not.
     #[doc(hidden)]
     fn set_expected_member(&self, _member: &ExpectedMember) {}
 

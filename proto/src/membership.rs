@@ -10,6 +10,7 @@ pub mod former_primary;
 pub mod identity;
 pub mod labels;
 pub mod loss_waits;
+pub mod member_check;
 pub mod missed_change;
 mod observation;
 mod obstacle;

@@ -20,8 +20,9 @@ use crate::node::wait_queue::WaitQueues;
 use crate::node::{self, Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::identity::{
-    AliasEvidence, ExpectedMember, identifies, is_listed, names_sentinels, rejects_alias,
+    AliasEvidence, identifies, is_listed, names_sentinels, rejects_alias,
 };
+use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeError, NodeState, NodeStatus, Reply, Request, ViewId};
 use crate::proto::time::Instant;
@@ -34,6 +35,8 @@ pub(crate) struct AliasedNode {
     /// The node at the view's address, once the alias was rejected or the sentinels may be needed.
     direct: OnceLock<Arc<dyn Node>>,
     is_direct: AtomicBool,
+    /// Kept for `direct`, which may be created later.
+    expected: Mutex<Option<ExpectedMember>>,
     /// What this node's own answers have shown about the alias.
     evidence: Mutex<AliasEvidence>,
     /// The basis of the current choice, and when the view's address must be asked again regardless.
@@ -57,6 +60,7 @@ impl AliasedNode {
             is_direct: AtomicBool::new(false),
             evidence: Mutex::new(AliasEvidence::None),
             basis: Mutex::default(),
+            expected: Mutex::default(),
         }
     }
 
@@ -125,6 +129,10 @@ impl AliasedNode {
         let is_direct = rejects_alias(view, node, at_alias, at_view_address, evidence);
         // T9 asks the view's sentinels, even if they were silent just now.
         if is_direct || names_sentinels(&view.member(node).address) {
+            let expected = self.expected.lock();
+            if let Some(member) = expected.as_ref().filter(|_| self.direct.get().is_none()) {
+                direct.set_expected_member(member);
+            }
             direct.set_longest_ttl(view.longest_ttl());
             direct.set_on_data_loss(view.on_data_loss());
             self.direct.get_or_init(|| direct);
@@ -184,6 +192,7 @@ impl Node for AliasedNode {
     }
 
     fn set_expected_member(&self, member: &ExpectedMember) {
+        *self.expected.lock() = Some(member.clone());
         self.both()
             .for_each(|node| node.set_expected_member(member));
     }

@@ -15,7 +15,7 @@ use crate::node::{Node, ReplyTimeout, ReplyTo};
 use crate::proto::confirmation::Confirmations;
 use crate::proto::lease::{EPOCH_RENEWAL_THRESHOLD, Key, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
-use crate::proto::membership::identity::{ExpectedMember, may_have_new_server};
+use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
 use crate::proto::operation::machine::{Refusal, confirms_view};
@@ -116,12 +116,6 @@ impl ViewNodes {
         debug_assert_eq!(handles.len(), view.len());
         let next = self.next.get_or_init(|| {
             let next = Self::new(view, handles, Arc::clone(&self.refresh));
-            // C10: this must precede the first request under the new view.
-            for node in next.view.indices() {
-                if may_have_new_server(&self.view, &next.view, node) {
-                    next.handle(node).node.reconnect_if_older(next.created_at);
-                }
-            }
             Arc::new(next.with_node_timeout(self.node_timeout))
         });
         Arc::clone(next)

@@ -34,7 +34,7 @@ use crate::config::node_url::ignored_fields;
 use crate::config::{Config, NodeConfig, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
-use crate::proto::membership::identity::ExpectedMember;
+use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
 use crate::runtime::task;
@@ -203,7 +203,10 @@ impl Node for RedisNode {
     }
 
     fn set_expected_member(&self, member: &ExpectedMember) {
-        *self.pipeline.expected_member.lock() = Some(member.clone());
+        let must_replace = self.pipeline.member_check.lock().expect(member.clone());
+        if must_replace {
+            self.pipeline.replace_connection(Instant::MAX);
+        }
     }
 
     fn set_longest_ttl(&self, ttl: Duration) {

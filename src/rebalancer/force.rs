@@ -15,6 +15,7 @@ use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::Error;
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::foreign_views::ForeignViews;
+use crate::proto::membership::quarantine_record::QuarantineRecord;
 use crate::proto::membership::topology::Topology;
 use crate::proto::membership::transition::{Obstacle, quarantine};
 use crate::proto::membership::view::{Nonces, View};
@@ -180,7 +181,7 @@ impl Rebalancer {
             return Err(RebalanceError::Superseded { view });
         }
         let statuses = snapshot.complete().unwrap_or_default();
-        stop_abandoned(&answering).await;
+        stop_abandoned(&answering, &goal).await;
         events::forced(&abandoned);
         let caller = BootstrapCaller {
             listener: &Listener::silent(),
@@ -325,10 +326,14 @@ async fn later_view(
 }
 
 /// Tries to quarantine the abandoned nodes that still respond.
-async fn stop_abandoned(answering: &[NodeHandle]) {
+async fn stop_abandoned(answering: &[NodeHandle], goal: &Goal) {
     let snapshot = ClusterSnapshot::poll_all(answering).await;
     let stop = |(handle, status): (&NodeHandle, &NodeStatus)| {
-        (handle.clone(), quarantine(status, fresh_nonce()))
+        let record = QuarantineRecord::abandoned(&handle.name, goal.requirements);
+        (
+            handle.clone(),
+            quarantine(status, record.to_nonce(&fresh_nonce())),
+        )
     };
     // The caller has accepted the risk that a node keeps serving.
     let _ = send_all(snapshot.answers().map(stop)).await;

@@ -19,6 +19,7 @@ mod exec_min_hold;
 mod exec_terminal;
 mod exec_termination;
 mod failover;
+mod force;
 mod hot;
 mod input_syntax;
 mod installation;

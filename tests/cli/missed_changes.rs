@@ -9,7 +9,7 @@ use crate::paused_router::PausedRouter;
 use crate::snapshots::{bootstrap_b, change, save, succeed};
 use crate::testbed::{Testbed, until};
 
-const FORCE: &str = "ringlock force --i-promise-they-never-return";
+pub(crate) const FORCE: &str = "ringlock force --i-promise-they-never-return";
 
 /// Five servers behind proxies. The cluster starts on a, b and c.
 struct Deployment {
@@ -59,7 +59,7 @@ impl Deployment {
     }
 }
 
-fn until_quarantined(server: &RedisServer) {
+pub(crate) fn until_quarantined(server: &RedisServer) {
     let serves = || redis::Cmd::exists("ringlock!id").query::<bool>(&mut server.client());
     until("the server is quarantined", || !serves().unwrap());
 }
@@ -144,18 +144,6 @@ fn a_force_does_not_use_the_view_of_a_node_that_was_drained_before_a_bootstrap()
     succeed(
         testbed,
         &format!("ringlock exec --nodes {} k --ttl 2s -- true", urls[0]),
-    );
-}
-
-#[test]
-fn a_repeated_force_says_that_the_node_may_have_been_removed() {
-    let mut testbed = Testbed::short(2, 2, 1);
-    testbed.servers[1].kill();
-    succeed(&testbed, &format!("{FORCE} --abandon b"));
-    let run = testbed.shell(&format!("{FORCE} --abandon b"));
-    assert!(
-        run.code == 2 && run.stderr.contains("an earlier force"),
-        "{run:?}"
     );
 }
 
@@ -266,22 +254,6 @@ fn status_names_a_stored_member_that_the_file_lacks() {
 }
 
 #[test]
-fn status_does_not_advise_starting_the_nodes_of_an_unfinished_force() {
-    let mut testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"60s\"");
-    testbed.servers[1].kill();
-    let arguments = ["force", "--abandon", "b", "--i-promise-they-never-return"];
-    let mut force = testbed.command(&arguments).spawn().unwrap();
-    until_quarantined(&testbed.servers[0]);
-    force.kill().unwrap();
-    force.wait().unwrap();
-    let (human, _) = testbed.both(&["status"], 4);
-    assert!(
-        human.contains("keep the abandoned nodes down") && !human.contains("start b"),
-        "{human}"
-    );
-}
-
-#[test]
 fn a_resumed_router_finds_its_renamed_cluster_on_a_configured_node() {
     let mut testbed = Testbed::short(2, 1, 1);
     let urls = testbed.urls();
@@ -293,28 +265,4 @@ fn a_resumed_router_finds_its_renamed_cluster_on_a_configured_node() {
     bootstrap_b(&testbed);
     paused.resume_until("the key is granted", |error| error.is_none());
     assert_eq!(&*paused.router.route("k").unwrap().owner, "b");
-}
-
-#[test]
-fn a_force_on_an_empty_node_needs_the_whole_file_and_makes_jobs_wait() {
-    let mut testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"60s\"");
-    testbed.servers[1].kill();
-    testbed.servers[0].restart();
-    let run = testbed.shell(&format!(
-        "{FORCE} --abandon b --nodes {}",
-        testbed.urls()[0]
-    ));
-    assert!(
-        run.code == 2 && run.stderr.contains("b is not configured"),
-        "{run:?}"
-    );
-    let arguments = ["force", "--abandon", "b", "--i-promise-they-never-return"];
-    let mut force = testbed.command(&arguments).spawn().unwrap();
-    let has_state = || redis::Cmd::exists("ringlock!m").query(&mut testbed.servers[0].client());
-    until("a is quarantined", || has_state().unwrap());
-    force.kill().unwrap();
-    force.wait().unwrap();
-    testbed.configure(&testbed.urls()[..1], 1, SHORT);
-    let run = testbed.shell("ringlock exec k --wait 100ms -- true");
-    assert!(run.code == 3 && run.stderr.contains("not ready"), "{run:?}");
 }

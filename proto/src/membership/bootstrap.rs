@@ -470,7 +470,12 @@ impl Bootstrap {
             None => first.has_unknown_cluster() && required.epoch == 0,
         };
         let must_restart = self.servers.iter().any(Server::must_restart_wait);
-        if first.is_own() || !first.is_quarantined() || !leader_knows_enough || must_restart {
+        // F3: a force leads although it does not claim the servers that it abandons.
+        let mut records = self.servers.iter().filter_map(Server::record);
+        let is_forcing = !self.goal.requirements.is_forced
+            && records.any(|it| it.requirements.is_forced && it.requirements.covers(required));
+        let has_leader = is_forcing || first.is_quarantined() && leader_knows_enough;
+        if first.is_own() || !has_leader || must_restart {
             return None;
         }
         self.wait_for_leader()

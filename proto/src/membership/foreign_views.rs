@@ -31,8 +31,10 @@ pub struct ServerView {
 impl ServerView {
     /// Returns true if the server is not a member of its view, and keeps it only to redirect clients.
     fn is_referral(&self) -> bool {
-        QuarantineRecord::from_status(&self.status).is_none()
-            && identify(&self.view, &self.status).is_none()
+        match QuarantineRecord::from_status(&self.status) {
+            Some(record) => record.is_abandoned(),
+            None => identify(&self.view, &self.status).is_none(),
+        }
     }
 
     /// Returns true if the server is a member of a cluster that is unrelated to `own`, and so must

@@ -4,8 +4,6 @@
 //! address for a node, an *alias*: either a tunnel or NAT leads to the same server, or the
 //! configuration is outdated and leads to an unrelated one.
 
-use std::sync::Arc;
-
 use ringlock_ring::NodeIndex;
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_128;
@@ -20,43 +18,6 @@ use crate::node::message::{NodeState, NodeStatus, ViewId};
 /// Returns true if the server is the one that `view` lists as `node`, with its data intact.
 pub fn is_listed(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
     status.standing() != NodeState::Absent && status.nonce.as_ref() == Some(view.nonce(node))
-}
-
-/// The member that a connection must lead to (C10).
-///
-/// A lock request names only the view, so any other server with that view would grant the member's
-/// keys a second time.
-#[derive(Clone, Debug)]
-pub struct ExpectedMember {
-    /// The view under which the connection is used.
-    pub view: Arc<View>,
-    /// The member's index in that view.
-    pub node: NodeIndex,
-}
-
-/// Returns true if a new connection leads to the wrong member (C10). `previous` is the last status
-/// from the connection that it replaces.
-pub fn is_other_member(
-    status: &NodeStatus,
-    previous: Option<&NodeStatus>,
-    expected: Option<&ExpectedMember>,
-) -> bool {
-    if let Some(ExpectedMember { view, node }) = expected {
-        let is_member = |node| is_listed(view, node, status);
-        if status.served() == Some(view.id()) || view.indices().any(is_member) {
-            return !is_member(*node);
-        }
-    }
-    previous.is_some_and(|it| {
-        it.serving.is_some() && it.serving == status.serving && it.nonce != status.nonce
-    })
-}
-
-/// Returns true if `node` of `view` may be another server than it was in `earlier`. A connection
-/// from before may then lead to a server that has since become another member (C10).
-pub fn may_have_new_server(earlier: &View, view: &View, node: NodeIndex) -> bool {
-    let before = earlier.index_of(&view.member(node).name);
-    before.is_none_or(|before| earlier.nonce(before) != view.nonce(node))
 }
 
 /// Returns true if the server's state shows that it is or was `node`, or is a copy of `node`.

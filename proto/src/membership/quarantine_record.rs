@@ -95,6 +95,18 @@ impl QuarantineRecord {
         }
     }
 
+    /// Creates the record for a node that a `force` with `requirements` abandons. It names no members,
+    /// so that no process mistakes the server for one of the remaining nodes (F2).
+    pub fn abandoned(name: &str, requirements: Requirements) -> Self {
+        Self::new(
+            name,
+            Requirements {
+                members: 0,
+                ..requirements
+            },
+        )
+    }
+
     /// Reads the record of a server that has served no view since its quarantine. The nonce of
     /// a server that was admitted keeps its record, but that record is outdated.
     pub fn from_status(status: &NodeStatus) -> Option<Self> {
@@ -128,6 +140,11 @@ impl QuarantineRecord {
             skipped,
             node,
         })
+    }
+
+    /// Returns true if a `force` has [abandoned](Self::abandoned) the server.
+    pub fn is_abandoned(&self) -> bool {
+        self.requirements.members == 0
     }
 
     /// Returns true if the server was quarantined as the node `name`.

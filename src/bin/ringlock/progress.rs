@@ -14,6 +14,9 @@ pub(crate) const RENEWING: &str = "waiting for leases to be renewed on the readm
 
 const QUARANTINE: &str = "waiting for nodes to be readmitted";
 
+/// An increase of the remaining time by more than this is reported as a new wait.
+const RESTARTED_WAIT: Duration = Duration::from_secs(5);
+
 /// Reports progress.
 #[derive(Debug)]
 pub(crate) struct ProgressReporter {
@@ -25,6 +28,8 @@ pub(crate) struct ProgressReporter {
     /// The last message, and the remaining time when it was first shown.
     reported: String,
     whole: Duration,
+    /// The remaining time at the last report.
+    left: Option<Duration>,
 }
 
 impl ProgressReporter {
@@ -35,6 +40,7 @@ impl ProgressReporter {
             bar: None,
             reported: String::new(),
             whole: Duration::ZERO,
+            left: None,
         }
     }
 
@@ -62,7 +68,11 @@ impl ProgressReporter {
 
     /// Reports the current activity and its minimum remaining time.
     pub(crate) fn report(&mut self, what: &str, left: Option<Duration>) {
-        let is_new = what != self.reported;
+        let before = std::mem::replace(&mut self.left, left);
+        let has_restarted = left
+            .zip(before)
+            .is_some_and(|(now, before)| now > before + RESTARTED_WAIT);
+        let is_new = what != self.reported || has_restarted;
         if is_new {
             self.reported = what.into();
             self.whole = left.unwrap_or_default();

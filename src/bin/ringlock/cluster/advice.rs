@@ -65,7 +65,7 @@ impl Advice {
         let mut lines: Vec<String> = unlisted.chain(steps).collect();
         if !self.possible_members.is_empty() {
             lines.push(format!(
-                "next: before anything else, make {} reachable from here: the nodes that reply may have missed a membership change, and the cluster may be running there; remove a node from the configuration only if you know that it has left the cluster",
+                "next: before anything else, make {} reachable from here: the nodes that reply may have missed a membership change, and the cluster may be running there; but if a force has abandoned a node, never start it with its data; remove a node from the configuration only if you know that it has left the cluster",
                 self.possible_members.join(", ")
             ));
         }
@@ -73,10 +73,10 @@ impl Advice {
             let edits = self.if_lost_edits.iter();
             let edits = edits.map(|edit| format!("{edit} in every configuration file, then "));
             let first = if self.is_forcing {
-                "a force has begun: keep the abandoned nodes down, and start any others; if the command is no longer running, repeat it".into()
+                "a force has begun: keep the abandoned nodes down, and start any others; if the command is no longer running, repeat it; only if every unreachable node is permanently lost".into()
             } else {
                 format!(
-                    "start {}, with or without data, or an empty server at the same address; only if that is impossible, and the servers never return with their data",
+                    "start {}, with or without data, or an empty server at the same address (a node that a force has abandoned must be emptied first); only if that is impossible, and the servers never return with their data",
                     self.lost.join(", ")
                 )
             };

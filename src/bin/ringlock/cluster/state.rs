@@ -246,7 +246,7 @@ fn state(
         ),
         _ if is_out => (
             State::Retired,
-            "it is not a member of the cluster: add it with `ringlock plan add`".into(),
+            "it is not a member of the cluster: remove it from the configuration, or add it with `ringlock plan add`".into(),
         ),
         NodeState::Serving(view) if listed.is_some() && listed != seen.status.nonce.as_ref() => (
             State::Foreign,

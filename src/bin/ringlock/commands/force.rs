@@ -196,7 +196,7 @@ fn superseded(error: &RebalanceError) -> Option<Failure> {
             Exit::Outdated,
             "another process has forced or bootstrapped the cluster first",
         )
-        .next("check `ringlock status`, and repeat the command only if it still advises a force")
+        .next("check `ringlock status`, and repeat the command if the abandoned nodes are still members and must be removed")
     })
 }
 

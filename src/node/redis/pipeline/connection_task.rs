@@ -16,7 +16,6 @@ use crate::node::redis::pipeline::reader::ConnectionReader;
 use crate::node::redis::pipeline::state::Pipeline;
 use crate::node::redis::tracking::Tracker;
 use crate::proto::backoff::Backoff;
-use crate::proto::membership::identity::is_other_member;
 use crate::proto::node::evictions::{EvictionHistory, is_out_of_spare_epochs};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
@@ -227,8 +226,11 @@ fn check_same_member(
     known: Option<&NodeStatus>,
     pipeline: &Pipeline,
 ) -> Result<Connection, NodeError> {
-    let expected = pipeline.expected_member.lock();
-    if is_other_member(&connection.status, known, expected.as_ref()) {
+    if !pipeline
+        .member_check
+        .lock()
+        .accept(&connection.status, known)
+    {
         return Err(NodeError::another_member());
     }
     Ok(connection)

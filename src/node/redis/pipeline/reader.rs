@@ -377,6 +377,7 @@ impl<'a> ConnectionReader<'a> {
         self.count = completion.count;
         if let Some(status) = &completion.status {
             self.status = status.clone();
+            self.pipeline.member_check.lock().on_status(status);
         }
         if self.trust.wants_check(now) && !self.in_flight.iter().any(CommandGroup::is_check) {
             // B13: without a check in flight, held replies would wait until they time out.

@@ -49,7 +49,7 @@ use crate::node::redis::pipeline::queue::Queue;
 use crate::node::redis::pipeline::script_reload::without_released;
 use crate::node::redis::pipeline::server_clock::ServerClock;
 use crate::node::redis::pipeline::writer::Writer;
-use crate::proto::membership::identity::ExpectedMember;
+use crate::proto::membership::member_check::MemberCheck;
 use crate::proto::node::message::{NodeError, Reply, Request};
 use crate::proto::time::Instant;
 use crate::runtime::fork::ProcessOrigin;
@@ -69,8 +69,7 @@ pub(crate) struct Pipeline {
     reconnects: Notify,
     /// The longest ttl of any lock, in milliseconds. 0 selects the default.
     longest_ttl: AtomicU64,
-    /// The member that new connections must lead to, once a view is in use.
-    pub(crate) expected_member: Mutex<Option<ExpectedMember>>,
+    pub(crate) member_check: Mutex<MemberCheck>,
     pub(crate) server_clock: ServerClock,
     pub(crate) evictions: Evictions,
     meter: PipelineMeter,

@@ -1,0 +1,72 @@
+//! `ringlock force` when it is repeated, interrupted, or runs beside other processes.
+
+use ringlock::{Config, Router};
+
+use crate::membership::SHORT;
+use crate::missed_changes::{FORCE, until_quarantined};
+use crate::snapshots::succeed;
+use crate::testbed::{Testbed, until};
+
+#[test]
+fn a_repeated_force_says_that_the_node_may_have_been_removed() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    testbed.servers[1].kill();
+    succeed(&testbed, &format!("{FORCE} --abandon b"));
+    let run = testbed.shell(&format!("{FORCE} --abandon b"));
+    assert!(
+        run.code == 2 && run.stderr.contains("an earlier force"),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn status_does_not_advise_starting_the_nodes_of_an_unfinished_force() {
+    let mut testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"60s\"");
+    testbed.servers[1].kill();
+    let arguments = ["force", "--abandon", "b", "--i-promise-they-never-return"];
+    let mut force = testbed.command(&arguments).spawn().unwrap();
+    until_quarantined(&testbed.servers[0]);
+    force.kill().unwrap();
+    force.wait().unwrap();
+    let (human, _) = testbed.both(&["status"], 4);
+    assert!(
+        human.contains("keep the abandoned nodes down") && !human.contains("start b"),
+        "{human}"
+    );
+}
+
+#[test]
+fn a_force_on_an_empty_node_needs_the_whole_file_and_makes_jobs_wait() {
+    let mut testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"60s\"");
+    testbed.servers[1].kill();
+    testbed.servers[0].restart();
+    let run = testbed.shell(&format!(
+        "{FORCE} --abandon b --nodes {}",
+        testbed.urls()[0]
+    ));
+    assert!(
+        run.code == 2 && run.stderr.contains("b is not configured"),
+        "{run:?}"
+    );
+    let arguments = ["force", "--abandon", "b", "--i-promise-they-never-return"];
+    let mut force = testbed.command(&arguments).spawn().unwrap();
+    let has_state = || redis::Cmd::exists("ringlock!m").query(&mut testbed.servers[0].client());
+    until("a is quarantined", || has_state().unwrap());
+    force.kill().unwrap();
+    force.wait().unwrap();
+    testbed.configure(&testbed.urls()[..1], 1, SHORT);
+    let run = testbed.shell("ringlock exec k --wait 100ms -- true");
+    assert!(run.code == 3 && run.stderr.contains("not ready"), "{run:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_router_does_not_undo_a_force_whose_abandoned_node_answers() {
+    let testbed = Testbed::short(3, 3, 1);
+    let router = Router::connect(Config::load(testbed.file()).unwrap())
+        .await
+        .unwrap();
+    let risks = "--stop-all-locks-although-a-vote-is-possible --risk-two-holders-although-abandoned-nodes-answer";
+    succeed(&testbed, &format!("{FORCE} --abandon a {risks}"));
+    let _guard = router.acquire("k").await.unwrap();
+    assert_eq!(router.view().index_of("a"), None);
+}
