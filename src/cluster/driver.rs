@@ -19,7 +19,7 @@ use crate::proto::membership::seal::same_lineage;
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::transition::{Action, Transition, adopt, adopt_under};
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{NodeError, Nonce, Reply, Request};
+use crate::proto::node::message::{NodeError, NodeState, NodeStatus, Nonce, Reply, Request};
 use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
 
@@ -46,7 +46,18 @@ pub(crate) fn observe(
 ) {
     let now = clock::now();
     for (handle, status) in handles.iter().zip(&snapshot.statuses) {
-        transition.on_status(now, &handle.name, status.clone());
+        // C10: a server that two addresses lead to must not be admitted as both nodes.
+        let is_ambiguous = |own: &NodeStatus| {
+            let same = snapshot
+                .answers()
+                .filter(|(_, it)| it.incarnation == own.incarnation);
+            own.standing() == NodeState::Quarantined && same.count() > 1
+        };
+        transition.on_status(
+            now,
+            &handle.name,
+            status.clone().filter(|it| !is_ambiguous(it)),
+        );
         transition.set_clock_monitored_since(&handle.name, handle.node.clock_watched_since());
         if handle.node.was_clock_stepped() {
             transition.on_clock_step(&handle.name);

@@ -12,7 +12,7 @@ use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::error::Error;
+use crate::error::{Cause, Error};
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::foreign_views::ForeignViews;
 use crate::proto::membership::quarantine_record::QuarantineRecord;
@@ -258,14 +258,11 @@ impl Rebalancer {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
         }
         let topology = remaining_topology(&before, &abandoned, changes)?;
-        let answering = snapshot
-            .answers()
-            .chain(outside.answers())
-            .map(|(handle, _)| handle);
-        let answering: Vec<NodeHandle> = answering
-            .filter(|handle| abandoned.contains(&*handle.name))
-            .cloned()
-            .collect();
+        let mut answering = [view_nodes.handles(), &others].concat();
+        answering.retain(|it| {
+            abandoned.contains(&*it.name)
+                && (has_replied(&snapshot, it) || has_replied(&outside, it))
+        });
         self.risks.check(&before, &snapshot, &answering)?;
         let is_left = |handle: &&NodeHandle| !abandoned.contains(&*handle.name);
         let mut left: Vec<NodeHandle> = view_nodes
@@ -323,6 +320,15 @@ async fn later_view(
         }
     }
     Ok(None)
+}
+
+/// Returns true if the node's server replied, even with an error. One that is busy or at its client
+/// limit may still serve the clients that it has.
+fn has_replied(snapshot: &ClusterSnapshot<'_>, node: &NodeHandle) -> bool {
+    let is_refusal = |cause: &Cause| matches!(cause, Cause::Failed(it) if it.kind().is_refusal());
+    let mut failed = snapshot.silent().iter();
+    snapshot.status(&node.name).is_some()
+        || failed.any(|it| it.node == node.name && is_refusal(&it.cause))
 }
 
 /// Tries to quarantine the abandoned nodes that still respond.

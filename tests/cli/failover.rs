@@ -7,7 +7,7 @@ use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::{RedisCluster, RedisServer};
 use serde_json::Value;
 
-use crate::membership::SHORT;
+use crate::membership::{JOINT, SHORT};
 use crate::snapshots::{save, succeed};
 use crate::testbed::{Job, Testbed, until};
 
@@ -216,4 +216,24 @@ fn a_former_primary_is_readmitted_after_the_restart_that_status_advises() {
     save(&testbed.servers[0]);
     testbed.servers[0].restart();
     succeed(&testbed, "ringlock readmit --wait && ringlock status");
+}
+
+#[test]
+fn doctor_does_not_count_joining_nodes_against_a_failover() {
+    let (primary, _replicas) = replicated(1);
+    let testbed =
+        Testbed::from_servers(vec![primary, RedisServer::start(), RedisServer::start()], 1);
+    let urls = testbed.urls();
+    testbed.configure(&urls[..1], 1, "");
+    succeed(&testbed, "ringlock init --now");
+    let plan = testbed.plan(&[
+        "add", "b", "--url", &urls[1], "--and", "add", "c", "--url", &urls[2],
+    ]);
+    testbed.interrupt(&["apply", &plan], JOINT);
+    let run = testbed.run(&["doctor"]);
+    assert!(
+        run.stdout
+            .contains("one failover can give a key two holders"),
+        "{run:?}"
+    );
 }

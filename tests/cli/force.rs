@@ -4,7 +4,7 @@ use ringlock::{Config, Router};
 
 use crate::membership::SHORT;
 use crate::missed_changes::{FORCE, until_quarantined};
-use crate::snapshots::succeed;
+use crate::snapshots::{change, save, succeed};
 use crate::testbed::{Testbed, until};
 
 #[test]
@@ -69,4 +69,41 @@ async fn a_running_router_does_not_undo_a_force_whose_abandoned_node_answers() {
     succeed(&testbed, &format!("{FORCE} --abandon a {risks}"));
     let _guard = router.acquire("k").await.unwrap();
     assert_eq!(router.view().index_of("a"), None);
+}
+
+#[test]
+fn a_force_continues_from_the_view_on_an_abandoned_node() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    change(&testbed, "max-ttl 2s");
+    save(&testbed.servers[1]);
+    testbed
+        .servers
+        .iter_mut()
+        .for_each(|server| server.restart());
+    succeed(
+        &testbed,
+        &format!("{FORCE} --abandon b --risk-two-holders-although-abandoned-nodes-answer"),
+    );
+    succeed(
+        &testbed,
+        &format!(
+            "ringlock exec --nodes {} k --ttl 2s -- true",
+            testbed.urls()[0]
+        ),
+    );
+}
+
+#[test]
+fn a_server_at_its_client_limit_is_not_abandoned() {
+    let testbed = Testbed::short(2, 2, 1);
+    let mut client = testbed.servers[1].client();
+    redis::cmd("CONFIG")
+        .arg(&["SET", "maxclients", "1"])
+        .exec(&mut client)
+        .unwrap();
+    let run = testbed.shell(&format!("{FORCE} --abandon b"));
+    assert!(
+        run.code == 2 && run.stderr.contains("--risk-two-holders"),
+        "{run:?}"
+    );
 }

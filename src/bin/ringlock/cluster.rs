@@ -259,7 +259,7 @@ impl<'a> ServerReport<'a> {
     }
 
     /// Returns true if the server replied, even with an error.
-    fn answers(&self) -> bool {
+    pub(crate) fn answers(&self) -> bool {
         let kind = self.error().map(NodeError::kind);
         !matches!(
             kind,

@@ -116,7 +116,8 @@ impl ClusterSnapshot<'_> {
                 && self.serving_elsewhere.is_empty()
                 && advice.possible_members.is_empty()
         };
-        if self.view_state() == ViewState::None
+        let awaits_force = advice.is_forcing && known.is_some_and(|view| !is_complete(view));
+        if self.view_state() == ViewState::None && !awaits_force
             || self.has_lost_majority() && self.view.as_ref().is_some_and(is_complete)
         {
             if init == Init::Never || stored.is_none() {

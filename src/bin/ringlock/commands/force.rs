@@ -45,7 +45,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Returns the configuration without the abandoned nodes, if all others answer and none has
+    /// Returns the configuration without the abandoned nodes, if all others answer and no node has
     /// stored a view: they are empty, or an earlier version's `force` was interrupted.
     async fn left_without_view(&self, config: &Config) -> Result<Option<Config>, Failure> {
         let cluster = Cluster::new(config)?;
@@ -55,13 +55,18 @@ impl Options {
             |report: &ServerReport<'_>| report.seen.as_ref().is_ok_and(|it| !it.has_document());
         let (abandoned, left): (Vec<_>, Vec<_>) =
             (snapshot.server_reports.iter()).partition(|report| is_abandoned(&report.name));
-        let answers = abandoned.iter().any(|report| report.seen.is_ok());
+        let has_view = |it: &&ServerReport<'_>| it.seen.is_ok() && !knows_nothing(it);
         if snapshot.view.is_some()
             || left.is_empty()
             || !left.iter().copied().all(knows_nothing)
-            || answers && !self.risks_holders
+            || abandoned.iter().any(has_view)
         {
             return Ok(None);
+        }
+        let answering = abandoned.iter().filter(|it| it.answers());
+        let nodes: Vec<String> = answering.map(|it| it.name.clone()).collect();
+        if !nodes.is_empty() && !self.risks_holders {
+            return Err(RebalanceError::StillAnswering { nodes }.into());
         }
         // D12: an empty server cannot tell whether the cluster has further nodes that still serve.
         let is_empty = |report: &&ServerReport<'_>| {

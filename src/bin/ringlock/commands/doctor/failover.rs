@@ -5,6 +5,8 @@
 //! to the clients that are connected to them. Only the servers can stop that, by refusing
 //! writes once they have lost a replica.
 
+use std::cmp::Reverse;
+
 use ringlock::proto::membership::identity::{names_redis_cluster, names_sentinels};
 
 use crate::checklist::Report;
@@ -19,12 +21,11 @@ const NODE_TIMEOUT: &str = "cluster-node-timeout";
 const REMEDY: &str = "on each primary and its replicas, set min-replicas-to-write to the number of replicas, and min-replicas-max-lag (seconds, not 0) below the failover delay (Sentinel: down-after-milliseconds; Redis Cluster: cluster-node-timeout); a node then grants nothing while a replica is missing. Or use three or more servers without failover. Until then, a sentinel user needs SENTINEL MASTER and SENTINEL REPLICAS, or a failover is unsafe even without a partition";
 
 pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Report) {
-    let (mut members, mut can_fail_over, mut unprotected) = (0_usize, 0, Vec::new());
+    let (mut replicated, mut unprotected) = (Vec::new(), Vec::new());
     for index in 0..snapshot.server_reports.len() {
         if !snapshot.is_member(&snapshot.server_reports[index].name) {
             continue;
         }
-        members += 1;
         let server_report = &mut snapshot.server_reports[index];
         let address = server_report.node.server.address();
         let has_sentinels = names_sentinels(&address);
@@ -36,12 +37,18 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
             Err(_) if has_sentinels || is_clustered => Err("its settings cannot be read".into()),
             _ => continue,
         };
-        can_fail_over += 1;
+        replicated.push(server_report.name.clone());
         if let Err(problem) = outcome {
-            unprotected.push(format!("{}: {problem}", server_report.name));
+            unprotected.push((server_report.name.clone(), problem));
         }
     }
-    let exposed = unprotected.len();
+    let names = most_exposed_topology(snapshot, &replicated, &unprotected);
+    let can_fail_over = replicated.iter().filter(|it| names.contains(it)).count();
+    let unprotected = unprotected.iter().filter(|(name, _)| names.contains(name));
+    let unprotected: Vec<_> = unprotected
+        .map(|(name, it)| format!("{name}: {it}"))
+        .collect();
+    let (members, exposed) = (names.len(), unprotected.len());
     if can_fail_over == 0 {
         report.ok(CHECK, None, "no node is known to have replicas");
     } else if exposed == 0 {
@@ -60,7 +67,7 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         let reports = snapshot
             .server_reports
             .iter()
-            .filter(|it| snapshot.is_member(&it.name));
+            .filter(|it| names.contains(&it.name));
         let servers: Vec<_> = reports.filter_map(ServerReport::resolved_address).collect();
         let sharing = servers
             .iter()
@@ -80,6 +87,35 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         );
         report.warn(CHECK, None, detail, REMEDY);
     }
+}
+
+/// Returns the node names of the topology that a failover endangers most. During a membership change,
+/// the old and the new nodes each need their own majority.
+fn most_exposed_topology(
+    snapshot: &ClusterSnapshot<'_>,
+    replicated: &[String],
+    unprotected: &[(String, String)],
+) -> Vec<String> {
+    let Some(view) = &snapshot.view else {
+        return snapshot
+            .server_reports
+            .iter()
+            .map(|it| it.name.clone())
+            .collect();
+    };
+    let topologies = view.next().into_iter().chain([view.topology()]);
+    let names = topologies.map(|it| it.nodes.iter().map(|node| node.name.clone()).collect());
+    let risk = |names: &Vec<String>| {
+        let count = replicated.iter().filter(|it| names.contains(it)).count();
+        let is_exposed = unprotected.iter().any(|(name, _)| names.contains(name));
+        (
+            is_exposed && 2 * count >= names.len(),
+            is_exposed,
+            count > 0,
+            Reverse(names.len()),
+        )
+    };
+    names.max_by_key(risk).unwrap_or_default()
 }
 
 fn replicas(seen: &Inspection<'_>) -> u64 {
