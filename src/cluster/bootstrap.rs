@@ -267,6 +267,8 @@ async fn ask_joining(
 async fn watch_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle], until: Instant) {
     while clock::now() < until {
         let next_check = until.min(clock::now() + POLL_INTERVAL);
+        // A server that cannot be stopped restarts the wait at every check.
+        clock::sleep_until(next_check.min(clock::now() + RETRY_DELAY)).await;
         if check_for_failover(bootstrap, servers, Stop::Serving).await {
             return;
         }

@@ -163,7 +163,7 @@ pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]
         .collect();
     // A URL that does not answer may lead to any of the nodes.
     let is_short = seeds.len() < nodes.len() + options.retired_seeds;
-    if options.init != Init::Never && !unlisted.is_empty() && is_short {
+    if options.init != Init::Never && !unlisted.is_empty() && is_short && !options.is_for_force {
         events::partial_node_list(view.id(), &unlisted.join(", "));
     }
 }

@@ -126,6 +126,8 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     let is_served = snapshot.newest().is_some();
     let known = if is_served {
         snapshot.newest_view().await?
+    } else if options.is_for_force {
+        snapshot.check_for_force()?.stored_view().await?
     } else {
         snapshot.check()?.stored_view().await?
     };
@@ -300,7 +302,12 @@ async fn join(
         if snapshot.check().is_err() && registry.verify_aliases(&known, snapshot).await? {
             continue;
         }
-        if let Some(newer) = snapshot.check_members(&known)?.later_view(&known).await? {
+        if options.is_for_force {
+            snapshot.check_for_force()?;
+        } else {
+            snapshot.check_members(&known)?;
+        }
+        if let Some(newer) = snapshot.later_view(&known).await? {
             known = newer;
             continue;
         }

@@ -9,9 +9,10 @@ use crate::clock::StallAwareTimeout;
 use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::ClusterSnapshot;
+use crate::error::{Cause, NodeCause};
 use crate::proto::membership::former_primary;
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{Answer, Reply, Request};
+use crate::proto::node::message::{Answer, NodeErrorKind, Reply, Request};
 use crate::runtime::random::fresh_nonce;
 
 /// How long a node may take to find its former primaries.
@@ -62,7 +63,10 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
     let requests: Vec<_> = targets.filter_map(stop).collect();
     // A server that refuses has changed, and may have adopted a view just now.
     let has_changed = |answer: &Answer| matches!(answer, Ok(Reply::Refused(_)));
-    let was_serving = send_all(requests).await.iter().any(has_changed) || before.newest().is_some();
+    let is_full = |it: &NodeCause| matches!(&it.cause, Cause::Failed(error) if error.kind() == NodeErrorKind::Overloaded);
+    let was_serving = send_all(requests).await.iter().any(has_changed)
+        || before.newest().is_some()
+        || before.silent().iter().any(is_full);
     let stored = ClusterSnapshot::poll_all(&former).await.stored_view().await;
     let stopped = before
         .answers()

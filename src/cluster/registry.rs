@@ -15,6 +15,7 @@ use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, substitute};
 use crate::node::{MemoryNode, Node};
 use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::view::View;
+use crate::proto::node::message::Nonce;
 use crate::telemetry::metrics::NodeMeter;
 
 /// The nodes by name, and the configuration for creating more.
@@ -56,6 +57,8 @@ struct KnownNode {
     is_given: bool,
     /// The same as `node`, if the configured address differs from the view's.
     aliased: Option<Arc<AliasedNode>>,
+    /// The nonce in the last view that listed the node.
+    nonce: Option<Nonce>,
 }
 
 impl NodeRegistry {
@@ -70,6 +73,7 @@ impl NodeRegistry {
             address: None,
             is_given,
             aliased: None,
+            nonce: None,
         };
         let mut nodes: BTreeMap<String, KnownNode> = given
             .into_iter()
@@ -159,7 +163,10 @@ impl NodeRegistry {
             let member = view.member(*node);
             aliased.verify((view, *node), *status, is_translated, || {
                 let config = &self.0.lock().config;
-                create_node(config, &config.reach_at(&member.name, &member.address))
+                let mut node = config.reach_at(&member.name, &member.address);
+                // C9: `durable` is a promise about the server at the alias.
+                node.durable = false;
+                create_node(config, &node)
             })
         });
         Ok(try_join_all(checks).await?.contains(&true))
@@ -202,12 +209,22 @@ impl NodeRegistry {
     pub(crate) fn members_to_ask(&self, view: &View) -> Result<Vec<NodeHandle>, ConfigError> {
         self.0.lock().check_key_prefix(view)?;
         view.members()
-            .map(|node| self.member(&node.name, &node.address))
+            .zip(view.indices())
+            .map(|(it, node)| self.node(&it.name, &it.address, Some(view.nonce(node))))
             .collect()
     }
 
     /// Returns the node `name`. Creates it at `address` if it is unknown or has moved.
     pub(crate) fn member(&self, name: &str, address: &str) -> Result<NodeHandle, ConfigError> {
+        self.node(name, address, None)
+    }
+
+    fn node(
+        &self,
+        name: &str,
+        address: &str,
+        nonce: Option<&Nonce>,
+    ) -> Result<NodeHandle, ConfigError> {
         let mut contents = self.0.lock();
         let Contents {
             config,
@@ -222,7 +239,14 @@ impl NodeRegistry {
                 (known.node, known.aliased) = (Arc::clone(&aliased) as _, Some(aliased));
             }
             if known.is_given || !has_moved {
+                known.nonce = nonce.cloned().or(known.nonce.take());
                 return Ok(known.handle(name));
+            }
+            // C9: `durable` follows a server that has moved, but not a name that was reused.
+            let is_same_server =
+                known.aliased.is_none() && nonce.is_some() && known.nonce.as_ref() == nonce;
+            if let Some(own) = config.nodes.iter_mut().find(|it| it.name == name) {
+                own.durable &= is_same_server;
             }
         }
         let node = config.reach_at(name, address);
@@ -232,6 +256,7 @@ impl NodeRegistry {
             address: Some(address.into()),
             is_given: false,
             aliased: None,
+            nonce: nonce.cloned(),
         };
         let handle = known.handle(name);
         nodes.insert(name.into(), known);
@@ -263,6 +288,7 @@ impl NodeRegistry {
             meter: NodeMeter::new(&node.name),
             is_given: false,
             aliased: None,
+            nonce: None,
         };
         let handle = known.handle(&node.name);
         nodes.insert(node.name.clone(), known);

@@ -134,6 +134,12 @@ impl<'p> ClusterSnapshot<'p> {
         self.check_except(|error| is_confirmed && error.is_replica())
     }
 
+    /// Like [`check`](Self::check), but unusable servers count as unreachable, because a `force` may
+    /// be about to abandon them.
+    pub(crate) fn check_for_force(&self) -> Result<&Self, Error> {
+        self.check_except(|_| true)
+    }
+
     fn check_except(&self, is_tolerated: impl Fn(&NodeError) -> bool) -> Result<&Self, Error> {
         let is_unfit = |cause: &NodeCause| {
             let Cause::Failed(error) = &cause.cause else {

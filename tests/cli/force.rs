@@ -107,3 +107,21 @@ fn a_server_at_its_client_limit_is_not_abandoned() {
         "{run:?}"
     );
 }
+
+#[test]
+fn a_server_that_rejects_the_login_can_be_abandoned_with_the_override() {
+    let testbed = Testbed::short(3, 3, 1);
+    for server in &testbed.servers[1..] {
+        redis::cmd("CONFIG")
+            .arg(&["SET", "requirepass", "other"])
+            .exec(&mut server.client())
+            .unwrap();
+    }
+    let (force, flag) = (
+        format!("{FORCE} --abandon b --abandon c"),
+        "--risk-two-holders-although-abandoned-nodes-answer",
+    );
+    let run = testbed.shell(&force);
+    assert!(run.code == 2 && run.stderr.contains(flag), "{run:?}");
+    succeed(&testbed, &format!("{force} {flag}"));
+}

@@ -69,3 +69,29 @@ fn a_router_stays_with_its_cluster_although_most_of_its_servers_serve_another() 
     paused.resume_until("the key is granted", |error| error.is_none());
     assert_eq!(&*paused.router.route("k").unwrap().owner, "c");
 }
+
+#[test]
+fn durable_does_not_pass_to_another_server_with_the_same_name() {
+    let mut testbed = Testbed::short(3, 2, 1);
+    testbed.servers[2] = ringlock_test_support::RedisServer::start_with(&[
+        "--appendonly",
+        "yes",
+        "--appendfsync",
+        "always",
+    ]);
+    succeed(&testbed, "ringlock drain b");
+    testbed.servers[1].kill();
+    change(&testbed, &format!("add b --url {}", testbed.urls()[2]));
+    testbed.servers[2].restart();
+    let nonce = || {
+        redis::Cmd::hget("ringlock!m", "nonce")
+            .query::<String>(&mut testbed.servers[2].client())
+            .unwrap()
+    };
+    let before = nonce();
+    succeed(
+        &testbed,
+        "echo 'durable = true' >> ringlock.toml && ringlock exec k -- true",
+    );
+    assert_ne!(nonce(), before, "the server was not quarantined");
+}

@@ -501,6 +501,41 @@ async fn the_sentinels_of_the_view_are_asked_although_they_were_silent_at_first(
     assert!(!exists(&watched.primary, "ringlock!id"), "both serve");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_primary_at_its_client_limit_delays_the_bootstrap() {
+    let watched = Watched::start(1);
+    let first = holder_on_the_old_primary(&watched, builder()).await;
+    let mut admin = watched.primary.client();
+    redis::cmd("AUTH").arg(PASSWORD).exec(&mut admin).unwrap();
+    let mut limit = |clients: u32| {
+        redis::cmd("CONFIG")
+            .arg("SET")
+            .arg("maxclients")
+            .arg(clients)
+            .exec(&mut admin)
+            .unwrap()
+    };
+    limit(1);
+    let (report, mut waits) = tokio::sync::mpsc::unbounded_channel();
+    let rival = builder()
+        .node("a", watched.url())
+        .on_progress(move |progress| {
+            if let ringlock::ConnectProgress::Waiting { remaining } = progress {
+                let _ = report.send(*remaining);
+            }
+        });
+    let mut rival = tokio::spawn(rival.connect());
+    let announced = waits.recv().await.unwrap();
+    assert!(
+        tokio::time::timeout(announced + ms(1_000), &mut rival)
+            .await
+            .is_err()
+    );
+    limit(100);
+    let second = granted(&rival.await.unwrap().unwrap(), "job").await;
+    assert!(first.remaining().is_zero() && second.fence() > first.fence());
+}
+
 /// Returns the URL of the replica itself.
 fn direct_url(watched: &Watched) -> String {
     // A process without a sentinel URL has no password for the sentinels.

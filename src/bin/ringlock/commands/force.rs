@@ -161,14 +161,14 @@ pub(crate) async fn run(
             let forced = rebalancer
                 .force(options.abandon.clone(), replicas, watch)
                 .await;
-            is_running = false;
+            is_running = matches!(forced, Err(RebalanceError::Blocked { .. }));
             forced.inspect_err(|error| failure = superseded(error))
         },
     )
     .await;
     changed.map_err(|general| match failure {
         Some(failure) => failure,
-        // A signal has canceled the call.
+        // A signal or a failing node has ended the call.
         None if is_running => general
             .next("repeat the command: the remaining nodes may grant no locks until it finishes"),
         None => general,
@@ -182,7 +182,7 @@ fn refusal(error: &RebalanceError) -> Option<Failure> {
             let nodes = nodes.iter().map(|(name, why)| format!("node {name} {why}"));
             (
                 nodes.collect::<Vec<_>>().join(", "),
-                "bring these nodes back; or, if they are also permanently lost, list each with --abandon",
+                "bring these nodes back, or correct what `ringlock doctor` reports for them; or, if they are also permanently lost, list each with --abandon",
             )
         }
         RebalanceError::UnknownNode { .. } => (

@@ -15,6 +15,7 @@ use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
+use crate::proto::node::message::NodeErrorKind;
 use crate::telemetry::events;
 
 /// How long all sentinels may take to answer. One alone gets half of that.
@@ -28,7 +29,8 @@ const SERVER_TIMEOUT: Duration = Duration::from_millis(800);
 const MAX_SERVERS: usize = 256;
 
 /// Returns the servers of the service at `address` that are primaries although the sentinels
-/// name another one. Servers and sentinels that do not answer are left out.
+/// name another one. Servers and sentinels that do not answer are left out. A server at its client
+/// limit is included, because it may be a primary for the clients that it has.
 pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
     let ConnectTarget::Service(service) = &address.target else {
         return Vec::new();
@@ -49,20 +51,23 @@ pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
     let attempt = Attempt::until(clock::now() + SERVER_TIMEOUT);
     let run_id = async |server: Endpoint| {
         let address = address.with_target(ConnectTarget::at(server, service.is_tls));
-        let identity = async {
-            let mut exchange = Exchange::open(&address, &attempt).await.ok()?;
-            exchange.identify().await.ok()
+        let identity = async { Exchange::open(&address, &attempt).await?.identify().await };
+        let run_id = match attempt.limit(identity).await? {
+            Ok(identity) => {
+                identity.check_role().ok()?;
+                Some(identity.fact("run_id")?.to_owned())
+            }
+            Err(error) if error.kind() == NodeErrorKind::Overloaded => None,
+            Err(_) => return None,
         };
-        let identity = attempt.limit(identity).await??;
-        identity.check_role().ok()?;
-        Some((identity.fact("run_id")?.to_owned(), address))
+        Some((run_id, address))
     };
     let (current, others) =
         tokio::join!(run_id(current), join_all(servers.into_iter().map(&run_id)));
     // Two sentinels may know the current primary under different addresses.
-    let current = current.map(|(run_id, _)| run_id);
+    let current = current.and_then(|(run_id, _)| run_id);
     let others = others.into_iter().flatten();
-    let former = others.filter(|(run_id, _)| Some(run_id) != current.as_ref());
+    let former = others.filter(|(run_id, _)| run_id.is_none() || *run_id != current);
     former.map(|(_, address)| address).collect()
 }
 
