@@ -2,7 +2,7 @@
 
 use ringlock::{Config, Router};
 
-use crate::membership::SHORT;
+use crate::membership::{JOINT, SHORT};
 use crate::missed_changes::{FORCE, until_quarantined};
 use crate::snapshots::{change, save, succeed};
 use crate::testbed::{Testbed, until};
@@ -124,4 +124,19 @@ fn a_server_that_rejects_the_login_can_be_abandoned_with_the_override() {
     let run = testbed.shell(&force);
     assert!(run.code == 2 && run.stderr.contains(flag), "{run:?}");
     succeed(&testbed, &format!("{force} {flag}"));
+}
+
+#[test]
+fn only_the_nodes_that_stay_can_finish_a_force_that_began_during_a_change() {
+    let mut testbed = Testbed::with_times(3, 2, 1, "max_ttl = \"3s\"\nview_lease = \"300ms\"");
+    let urls = testbed.urls();
+    let plan = testbed.plan(&["replace", "a", "--by", "c", "--url", &urls[2]]);
+    testbed.interrupt(&["apply", &plan], JOINT);
+    testbed.servers[1].kill();
+    let force = ["force", "--abandon", "b", "--i-promise-they-never-return"];
+    testbed.interrupt(&force, "waiting for nodes to be readmitted");
+    testbed.configure(&urls[..1], 1, SHORT);
+    let run = testbed.shell("ringlock exec k -- true");
+    assert!(run.code == 3 && run.stderr.contains(&urls[1]), "{run:?}");
+    succeed(&testbed, &format!("{FORCE} --abandon b"));
 }

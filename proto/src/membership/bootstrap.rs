@@ -29,7 +29,7 @@ pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};
 use crate::lease::FORCE_EPOCH_GAP;
 use crate::membership::cluster_name::{origin, renewed};
-use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
+use crate::membership::quarantine_record::Requirements;
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::requests::{adopt_under, quarantine, quarantine_with_view};
 use crate::membership::topology::{Node, TopologyError};
@@ -295,7 +295,7 @@ impl Bootstrap {
             let Some(skipped) = server.skipped() else {
                 return Ok(Step::Observe);
             };
-            let mut record = QuarantineRecord::new(&server.name, required);
+            let mut record = self.goal.record(&server.name, required);
             record.skipped = skipped;
             let nonce = record.to_nonce(&fresh());
             let request = match &self.goal.known_view {

@@ -95,7 +95,7 @@ impl QuarantineRecord {
         }
     }
 
-    /// Creates the record for a node that a `force` with `requirements` abandons. It names no members,
+    /// Creates the record for a node that a `force` with `requirements` leaves out. It names no members,
     /// so that no process mistakes the server for one of the remaining nodes (F2).
     pub fn abandoned(name: &str, requirements: Requirements) -> Self {
         Self::new(

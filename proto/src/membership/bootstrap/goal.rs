@@ -6,7 +6,7 @@ use crate::membership::data_loss::OnDataLoss;
 use crate::membership::foreign_views::{Conflict, ForeignViews};
 use crate::membership::loss_waits::{restart_wait, view_lease_among};
 use crate::membership::missed_change::is_same_node;
-use crate::membership::quarantine_record::Requirements;
+use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
 use crate::membership::shortfall::Shortfall;
 use crate::membership::topology::{Node, PermitLimit, Topology};
 use crate::membership::view::View;
@@ -201,6 +201,18 @@ impl Goal {
         let mut goal = Self::after(view, with_replicas_of(stored, topology), requirements);
         goal.limit_permits(&configured);
         goal
+    }
+
+    /// Returns the record for the server of the node `name`. Any process may finish a `force` whose
+    /// records all state its number of nodes (F2), so only this goal's nodes may match.
+    pub(super) fn record(&self, name: &str, mut required: Requirements) -> QuarantineRecord {
+        if required.is_forced {
+            if self.topology.nodes.iter().all(|node| node.name != name) {
+                return QuarantineRecord::abandoned(name, required);
+            }
+            required.members = self.topology.nodes.len();
+        }
+        QuarantineRecord::new(name, required)
     }
 
     fn after(view: &View, topology: Topology, requirements: Requirements) -> Self {

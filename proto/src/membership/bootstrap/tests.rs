@@ -5,6 +5,7 @@ mod servers;
 
 use self::servers::Servers;
 use super::*;
+use crate::membership::quarantine_record::QuarantineRecord;
 use crate::membership::recovery::epoch_from_time;
 use crate::membership::topology::{PermitLimit, Topology};
 use crate::membership::transition::adopt;

@@ -217,6 +217,17 @@ async fn durable(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
         report.fail("durable", Some(name), reason, remedy);
         return;
     }
+    let skips_fsync = seen.inspector.setting("no-appendfsync-on-rewrite").await;
+    if skips_fsync.is_ok_and(|value| value.as_deref() == Some("yes")) {
+        let detail = "no-appendfsync-on-rewrite is yes: a crash during a rewrite loses writes";
+        report.fail(
+            "durable",
+            Some(name),
+            detail,
+            "set it to no, or remove the durable setting",
+        );
+        return;
+    }
     match seen.inspector.setting("appendfsync").await {
         Ok(Some(value)) if value == "always" => {
             report.ok("durable", Some(name), "appendfsync is always");
