@@ -63,7 +63,10 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
     let requests: Vec<_> = targets.filter_map(stop).collect();
     // A server that refuses has changed, and may have adopted a view just now.
     let has_changed = |answer: &Answer| matches!(answer, Ok(Reply::Refused(_)));
-    let is_full = |it: &NodeCause| matches!(&it.cause, Cause::Failed(error) if error.kind() == NodeErrorKind::Overloaded);
+    let is_full = |it: &NodeCause| match &it.cause {
+        Cause::Failed(error) => error.kind() == NodeErrorKind::Overloaded,
+        _ => false,
+    };
     let was_serving = send_all(requests).await.iter().any(has_changed)
         || before.newest().is_some()
         || before.silent().iter().any(is_full);

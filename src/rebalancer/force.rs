@@ -142,7 +142,7 @@ impl Rebalancer {
     /// Keep even a wiped server down until the call has finished.
     ///
     /// `changes` are applied in the same step, because a smaller cluster may need fewer replicas. A
-    /// new default replica count also replaces every override that exceeds the number of nodes.
+    /// new default replica count also replaces every override that the remaining nodes cannot place.
     ///
     /// # Errors
     /// - [`RebalanceError::VotePossible`] and [`StillAnswering`](RebalanceError::StillAnswering):
@@ -364,9 +364,10 @@ fn remaining_topology(
             change.apply(&mut topology, |_| String::new())?;
         }
         if changes.iter().any(sets_default_replicas) {
-            // An override that needs more nodes than are left would leave no way to continue.
+            // An override that no longer fits the nodes or hosts would leave no way to continue.
+            let remaining = topology.clone();
             for other in &mut topology.overrides {
-                if other.replicas > topology.nodes.len() {
+                if remaining.replica_sets(other.replicas).is_err() {
                     other.replicas = topology.replicas;
                 }
             }

@@ -140,3 +140,14 @@ fn only_the_nodes_that_stay_can_finish_a_force_that_began_during_a_change() {
     assert!(run.code == 3 && run.stderr.contains(&urls[1]), "{run:?}");
     succeed(&testbed, &format!("{FORCE} --abandon b"));
 }
+
+#[test]
+fn a_job_that_finishes_a_force_waits_as_long_as_its_file_requires() {
+    let mut testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"2s\"\nview_lease = \"300ms\"");
+    testbed.servers[1].kill();
+    let force = ["force", "--abandon", "b", "--i-promise-they-never-return"];
+    testbed.interrupt(&force, "waiting for nodes to be readmitted");
+    testbed.configure(&testbed.urls()[..1], 1, "max_ttl = \"60s\"");
+    let run = testbed.shell("ringlock exec k --wait 1s -- true");
+    assert!(run.code == 3 && run.stderr.contains("not ready"), "{run:?}");
+}

@@ -346,6 +346,7 @@ impl Bootstrap {
             foreign.all(|view| view.index_of(name).is_some())
         };
         let has_grown = self.requirements().members < nodes.len()
+            || self.merged.is_forced && !self.goal.requirements.is_forced
             || !names.clone().all(|name| is_in_foreign_views(&name));
         let has_empty = !names.clone().all(|name| has_served(&name));
         let mut remembered: Vec<_> = names

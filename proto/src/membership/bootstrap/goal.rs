@@ -183,8 +183,8 @@ impl Goal {
     }
 
     /// Creates the goal for finishing an interrupted `force` of the cluster of `view`. The
-    /// `configured` nodes must be the remaining ones. The wait comes from the servers' quarantine
-    /// records.
+    /// `configured` nodes must be the remaining ones. The wait is the longer of the configured one and
+    /// that in the servers' quarantine records.
     pub fn finish_force(view: &View, configured: Topology) -> Self {
         let stored = view.topology();
         let topology = Topology {
@@ -195,11 +195,13 @@ impl Goal {
         };
         let requirements = Requirements {
             epoch: view.id().epoch,
+            wait: configured.max_ttl() + configured.view_lease(),
             members: topology.nodes.len(),
-            ..Requirements::default()
+            is_forced: false,
         };
         let mut goal = Self::after(view, with_replicas_of(stored, topology), requirements);
         goal.limit_permits(&configured);
+        goal.keep_waiting(&configured);
         goal
     }
 

@@ -238,7 +238,7 @@ fn state(
         ),
         NodeState::Serving(view) if snapshot.is_in_other_cluster(seen) => (
             State::Foreign,
-            format!("it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here may be the wrong one: find out which cluster is the real one, and stop all clients of the other before you empty its servers"),
+            format!("it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here may be the wrong one: find out which cluster is the real one, and stop all clients of the other and wait for its max_ttl before you empty its servers"),
         ),
         NodeState::Serving(view) if is_out => (
             State::Retired,

@@ -89,8 +89,9 @@ impl Options {
         let mut config = config.clone();
         config.nodes.retain(|node| !is_abandoned(&node.name));
         config.router.replicas = self.replicas.unwrap_or(config.router.replicas);
+        let remaining = config.layout();
         for other in &mut config.overrides {
-            if self.replicas.is_some() && other.replicas > config.nodes.len() {
+            if self.replicas.is_some() && remaining.replica_sets(other.replicas).is_err() {
                 other.replicas = config.router.replicas;
             }
         }
