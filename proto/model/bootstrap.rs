@@ -149,6 +149,7 @@ impl Explored {
                 let goal = Goal::force_without_view(plan.topology(), true);
                 return plan.homes().all(is_empty).then(|| (goal, plan.homes()));
             }
+            Source::ForceInChange(plan) => return self.force_in_change(world, plan),
             Source::File(plan) => (plan, true),
             Source::Urls(plan) => (plan, false),
         };
@@ -178,6 +179,9 @@ impl Explored {
             return restart(&view);
         }
         if let Some(view) = self.stored(world, plan) {
+            if names_all_nodes && self.finishes_force(world, plan) {
+                return Some((Goal::finish_force(&view, plan.topology()), plan.homes()));
+            }
             let as_stored = restart(&view)?;
             let is_retired =
                 |home| has_left(&view, name(home), &faults::status(&world.nodes[home]));
@@ -231,8 +235,11 @@ impl Explored {
         min_wait: Duration,
     ) -> Option<(Goal, Range<usize>)> {
         let statuses: Vec<NodeStatus> = world.nodes.iter().map(|it| faults::status(it)).collect();
-        if vote_outlook(view, |name| Some(&statuses[home_of(name)])) != VoteOutlook::NeedsBootstrap
-        {
+        let status = |name: &str| {
+            let home = home_of(name);
+            (!self.scenario.hidden_from_starters.contains(&home)).then(|| &statuses[home])
+        };
+        if vote_outlook(view, status) != VoteOutlook::NeedsBootstrap {
             return None;
         }
         let goal = self.mutated(Goal::restart(view, min_wait), view);
@@ -266,10 +273,13 @@ impl Explored {
             Stage::Idle => {
                 starter.tries += 1;
                 let (goal, servers) = self.goal(world, who).unwrap();
-                if let Source::ForceWithoutView(plan) = self.source(who) {
-                    // D15: the abandoned nodes are stopped before the force begins.
-                    world.nodes[..plan.nodes.0].fill(Shared::new(LockTable::new("stopped")));
-                }
+                // D15: the abandoned nodes are stopped before the force begins.
+                let stopped = match self.source(who) {
+                    Source::ForceWithoutView(plan) => &mut world.nodes[..plan.nodes.0],
+                    Source::ForceInChange(plan) => &mut world.nodes[plan.nodes.1..],
+                    _ => &mut [],
+                };
+                stopped.fill(Shared::new(LockTable::new("stopped")));
                 if self.scenario.is(Mutant::ShownBefore) {
                     starter.early_data_ages = self.data_ages(world);
                 }

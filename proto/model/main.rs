@@ -28,6 +28,7 @@
 //! - `restarts`: rolling restarts
 //! - `sealed`: nodes that are sealed before a restart
 //! - `lowered_epochs`: scenarios in which a view from before a total data loss reappears
+//! - `interrupted_forces`: scenarios in which another process finishes a `force`
 //! - `sealers`: concurrent seals (a separate model)
 //! - `wait_queue`: the order of waiting processes (a separate model)
 //! - `grace`: scenarios in which a key stays locked for a while after a lapse
@@ -56,6 +57,7 @@ mod faults;
 mod fences;
 mod forgotten;
 mod grace;
+mod interrupted_forces;
 mod lease;
 mod losses;
 mod lowered_epochs;

@@ -26,6 +26,9 @@ use crate::deployments::{
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::grace::{GRACE, GRACE_OF_THREE};
+use crate::interrupted_forces::{
+    FORCE_IN_CHANGE, FORCE_WITH_LEAVING_FILE, FORCE_WITH_PARTIAL_FILES,
+};
 use crate::losses::{
     FORCE_OR_RESTART, LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT,
     OWNER_LOST, REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
@@ -255,6 +258,9 @@ each_is_caught! { Mutant;
     with_foreign_members_ignored: ForeignViewIgnored in RESUMED_WITH_FEWER_NODES,
     with_the_higher_epoch_preferred: HigherEpochPreferred in EARLIER_SNAPSHOT,
     with_a_joining_node_without_the_view: StoredViewIgnored in REJOINING,
+    with_a_force_finished_in_parts: RecordIgnored in FORCE_WITH_PARTIAL_FILES,
+    with_a_force_finished_on_a_leaving_node: RemainingNodesUncounted in FORCE_WITH_LEAVING_FILE,
+    with_a_force_finished_beside_a_leaving_node: LeavingNodesIgnored in FORCE_IN_CHANGE,
     with_the_record_of_a_force_ignored: RecordIgnored in FORCED_WITHOUT_VIEW,
     with_an_unreachable_node_ignored: UnreachableNodesIgnored in MISSED_CHANGE,
     with_a_force_that_ignores_a_stored_view: StoredViewIgnored in FORCED_AFTER_MISSED_CHANGE,

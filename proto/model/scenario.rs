@@ -115,6 +115,8 @@ pub(crate) enum Source {
     ForceByCommand(Plan),
     /// Like `ForceByCommand`, but these nodes are empty.
     ForceWithoutView(Plan),
+    /// Like `Force`, but during a membership change in which the nodes before these are leaving.
+    ForceInChange(Plan),
 }
 
 /// A bounded scenario. By default, clients and nodes are symmetric, so interleavings that differ
@@ -495,6 +497,10 @@ pub(crate) enum Mutant {
     ForeignViewIgnored,
     /// A process continues from the stored view with the highest epoch, whatever its cluster.
     HigherEpochPreferred,
+    /// A process finishes a force on any servers that have its record.
+    RemainingNodesUncounted,
+    /// A force can be finished before it has stopped the nodes that were leaving.
+    LeavingNodesIgnored,
 }
 
 /// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a wait, even

@@ -20,7 +20,7 @@ use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::identity::{has_left, keeps_address, vouches_for};
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::missed_change::may_be_outdated;
-use crate::proto::membership::quarantine_record::QuarantineRecord;
+use crate::proto::membership::quarantine_record::remain_after_force;
 use crate::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
@@ -136,8 +136,13 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     {
         return Box::pin(round(options, registry)).await;
     }
+    // F2: only a file can finish a force, because the stored view still names the abandoned nodes.
+    let finishes_force = options.on_mismatch.is_some()
+        && snapshot
+            .complete()
+            .is_some_and(|it| remain_after_force(&it));
     let known = match known {
-        Some(known) if !continues_force(options, &snapshot) => known,
+        Some(known) if !finishes_force => known,
         forced => {
             return match snapshot.complete().filter(|_| !is_served) {
                 Some(statuses) => first_start(options, forced.as_ref(), registry, statuses).await,
@@ -172,19 +177,6 @@ fn retired_count(seeds: &ClusterSnapshot<'_>, view: &View) -> usize {
         .answers()
         .filter(|(seed, status)| has_left(view, &seed.name, status))
         .count()
-}
-
-/// Returns true if an interrupted `force` has left exactly the configured nodes waiting. The
-/// view that they have stored names abandoned nodes.
-fn continues_force(options: &ConnectOptions, snapshot: &ClusterSnapshot<'_>) -> bool {
-    let is_forced = |status: &Option<NodeStatus>| {
-        let record = status.as_ref().and_then(QuarantineRecord::from_status);
-        record.is_some_and(|QuarantineRecord { requirements, .. }| {
-            requirements.is_forced && requirements.members == snapshot.statuses.len()
-        })
-    };
-    let is_file = options.on_mismatch.is_some();
-    is_file && snapshot.statuses.iter().all(is_forced)
 }
 
 /// Bootstraps the configured nodes as a new cluster, or as what an interrupted `force` has left

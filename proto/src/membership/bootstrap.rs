@@ -290,8 +290,7 @@ impl Bootstrap {
         if let Some(step) = self.check_votes() {
             return Ok(step);
         }
-        let mut servers = self.servers.iter().enumerate();
-        if let Some((index, server)) = servers.find(|(_, server)| !server.is_claimed(required)) {
+        if let Some((index, server)) = self.next_unclaimed(required) {
             let Some(skipped) = server.skipped() else {
                 return Ok(Step::Observe);
             };
@@ -315,6 +314,15 @@ impl Bootstrap {
             return Ok(Step::Wait(due));
         }
         Ok(Step::Adopt(Box::new(self.view(required, &fresh())?)))
+    }
+
+    /// Returns the next server to quarantine. A force begins with the nodes that were leaving,
+    /// because any process may finish it once the remaining nodes have its record (F2).
+    fn next_unclaimed(&self, required: Requirements) -> Option<(usize, &Server)> {
+        let servers = self.servers.iter().enumerate();
+        servers
+            .filter(|(_, server)| !server.is_claimed(required))
+            .min_by_key(|(_, server)| required.is_forced && self.goal.includes(&server.name))
     }
 
     /// Returns true if neither this process nor any server remembers a view, and no node was
@@ -523,7 +531,7 @@ impl Bootstrap {
             .max(self.clock_epoch.0);
         let name = renewed(self.goal.known_view.as_ref().map(View::cluster), fresh);
         let topology = self.goal.topology.clone().named(&name);
-        let is_member = |server: &&Server| topology.nodes.iter().any(|n| n.name == server.name);
+        let is_member = |server: &&Server| self.goal.includes(&server.name);
         let nonces: Nonces = (self.servers.iter().filter(is_member))
             .filter_map(|server| Some((server.name.clone(), server.status.nonce.clone()?)))
             .collect();

@@ -178,6 +178,17 @@ pub fn is_for_new_cluster(status: &NodeStatus) -> bool {
     status.serving.is_none() && nonce.is_some_and(|nonce| nonce.ends_with(NEW_CLUSTER))
 }
 
+/// Returns true if `servers` are exactly the nodes that remain after an unfinished `force` (F2).
+pub fn remain_after_force(servers: &[NodeStatus]) -> bool {
+    servers.iter().all(|status| {
+        QuarantineRecord::from_status(status).is_some_and(
+            |QuarantineRecord { requirements, .. }| {
+                requirements.is_forced && requirements.members == servers.len()
+            },
+        )
+    })
+}
+
 fn name_hash(name: &str) -> u32 {
     xxh3_64(name.as_bytes()) as u32
 }

@@ -205,11 +205,16 @@ impl Goal {
         goal
     }
 
+    /// Returns true if the node `name` is a member of the new view.
+    pub(super) fn includes(&self, name: &str) -> bool {
+        self.topology.nodes.iter().any(|node| node.name == name)
+    }
+
     /// Returns the record for the server of the node `name`. Any process may finish a `force` whose
     /// records all state its number of nodes (F2), so only this goal's nodes may match.
     pub(super) fn record(&self, name: &str, mut required: Requirements) -> QuarantineRecord {
         if required.is_forced {
-            if self.topology.nodes.iter().all(|node| node.name != name) {
+            if !self.includes(name) {
                 return QuarantineRecord::abandoned(name, required);
             }
             required.members = self.topology.nodes.len();

@@ -1,0 +1,119 @@
+//! Scenarios in which a `force` pauses or exits, and a process with a file finishes it (F2).
+
+use std::ops::Range;
+
+use ringlock_proto::membership::bootstrap::Goal;
+use ringlock_proto::membership::quarantine_record::{QuarantineRecord, remain_after_force};
+
+use crate::cluster::Plan;
+use crate::deployments::{FORCED_START, ONE_NODE};
+use crate::faults;
+use crate::properties::{Claim, Seen};
+use crate::scenario::{Aim, Mutant, Scenario, Source};
+use crate::scenarios::{BASE, each_holds};
+use crate::world::{Explored, World};
+
+const fn nodes(range: Range<usize>) -> Plan {
+    Plan {
+        nodes: (range.start, range.end),
+        ..ONE_NODE
+    }
+}
+
+/// The abandoned owner still serves a client, and the file has a shorter `view_lease` than the view.
+pub(crate) const FORCE_WITH_SHORTER_FILE: Scenario = Scenario {
+    name: "a file with shorter times finishes a force",
+    hidden_from_starters: &[0],
+    starters: &[1, 1],
+    sources: &[FORCED_START.sources[0], Source::File(nodes(1..3))],
+    coverage: &[Seen::Again, Seen::Disturbed, Seen::Moved],
+    ..FORCED_START
+};
+
+/// Two nodes remain, and two files name one of them each.
+pub(crate) const FORCE_WITH_PARTIAL_FILES: Scenario = Scenario {
+    name: "force, and files with one remaining node",
+    nodes: 3,
+    max_ttl: 1,
+    ttl: 1,
+    attempts: [0, 0],
+    horizon: 3,
+    hidden_from_starters: &[0],
+    starters: &[1, 1, 1],
+    sources: &[
+        Source::Force(nodes(1..3)),
+        Source::File(nodes(1..2)),
+        Source::File(nodes(2..3)),
+    ],
+    claims: &[Claim::OneDocument, Claim::OneCluster],
+    coverage: &[Seen::TakenOver],
+    ..BASE
+};
+
+/// The cluster moves from one node to two others, of which one is abandoned. Until the old node is
+/// stopped, it can roll the change back alone.
+pub(crate) const FORCE_IN_CHANGE: Scenario = Scenario {
+    name: "force during a change",
+    nodes: 1,
+    spares: 2,
+    joint: Some(nodes(1..3)),
+    coordinators: &[&[Aim::Abort]],
+    ballots: &[1],
+    hidden: &[2],
+    hidden_from_starters: &[2],
+    starters: &[1, 1],
+    sources: &[
+        Source::ForceInChange(nodes(1..2)),
+        Source::File(nodes(1..2)),
+    ],
+    coverage: &[Seen::Aborted, Seen::TakenOver, Seen::Disturbed],
+    ..FORCE_WITH_PARTIAL_FILES
+};
+
+/// During the same change, a file still names only the old node.
+pub(crate) const FORCE_WITH_LEAVING_FILE: Scenario = Scenario {
+    name: "force, and the file of a leaving node",
+    coordinators: &[],
+    ballots: &[],
+    sources: &[
+        Source::ForceInChange(nodes(1..2)),
+        Source::File(nodes(0..1)),
+    ],
+    coverage: &[Seen::TakenOver],
+    ..FORCE_IN_CHANGE
+};
+
+impl Explored {
+    /// Whether a process whose file describes `plan` finishes a force.
+    pub(crate) fn finishes_force(&self, world: &World, plan: Plan) -> bool {
+        let servers = world.nodes[plan.homes()].iter();
+        let statuses: Vec<_> = servers.map(|it| faults::status(it)).collect();
+        if self.scenario.is(Mutant::RemainingNodesUncounted) {
+            let mut records = statuses.iter().map(QuarantineRecord::from_status);
+            return records.all(|record| record.is_some_and(|it| it.requirements.is_forced));
+        }
+        remain_after_force(&statuses)
+    }
+
+    /// Returns the goal and the servers of a [`Source::ForceInChange`].
+    pub(crate) fn force_in_change(
+        &self,
+        world: &World,
+        plan: Plan,
+    ) -> Option<(Goal, Range<usize>)> {
+        let view = world.decided.last().filter(|it| it.next().is_some())?;
+        let servers = if self.scenario.is(Mutant::LeavingNodesIgnored) {
+            plan.homes()
+        } else {
+            0..plan.nodes.1
+        };
+        Some((Goal::force(view, plan.topology()), servers))
+    }
+}
+
+each_holds! {
+    a_force_and_a_shorter_file_break_no_claim: FORCE_WITH_SHORTER_FILE,
+    a_force_and_partial_files_break_no_claim: FORCE_WITH_PARTIAL_FILES,
+    a_force_during_a_change_breaks_no_claim: FORCE_IN_CHANGE,
+    a_force_and_the_file_of_a_leaving_node_break_no_claim: FORCE_WITH_LEAVING_FILE,
+}
