@@ -132,7 +132,7 @@ fn never_replicated(identity: &Identity, counts: &[u8]) -> bool {
     // A Redis Cluster demotes a server without a command, and a replica that never got a link has
     // received nothing either: its state is from before another server was the node.
     identity.mode() == Some("standalone")
-        && (identity.fact("total_net_repl_input_bytes")).is_none_or(|bytes| bytes == "0")
+        && !identity.has_received_replication()
         && identity.fact("evicted_keys") == Some("0")
         && has_run_none(counts, &REPLACES)
 }

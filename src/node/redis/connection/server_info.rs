@@ -116,7 +116,7 @@ impl Identity {
             Err("it has evicted keys")
         } else if self.can_evict() {
             Err("it can evict locks, and a restart would hide that it has")
-        } else if self.was_replica() == Some(true) {
+        } else if self.was_replica() == Some(true) || self.has_received_replication() {
             Err("it was a replica")
         } else if replicas != "0" {
             Err("it has replicas, and a promoted one would lack the last writes")
@@ -130,6 +130,13 @@ impl Identity {
     pub(crate) fn was_replica(&self) -> Option<bool> {
         let earlier_history = self.fact("master_replid2")?;
         Some(earlier_history.bytes().any(|digit| digit != b'0'))
+    }
+
+    /// Returns true if the server has received data as a replica since its start. Redis 6.2 does
+    /// not report this.
+    pub(crate) fn has_received_replication(&self) -> bool {
+        self.fact("total_net_repl_input_bytes")
+            .is_some_and(|bytes| bytes != "0")
     }
 
     /// While a server loads its data, INFO does not show whether it is durable:
@@ -360,6 +367,7 @@ mod tests {
             ("aof_enabled", "1"),
             ("evicted_keys", "0"),
             ("master_replid2", NONE),
+            ("total_net_repl_input_bytes", "0"),
             ("connected_slaves", "0"),
             ("maxmemory_policy", "noeviction"),
         ];
@@ -378,6 +386,7 @@ mod tests {
             ("evicted_keys", "3", "evicted"),
             ("maxmemory_policy", "volatile-lru", "can evict"),
             ("master_replid2", &was_replica, "was a replica"),
+            ("total_net_repl_input_bytes", "90", "was a replica"),
             ("connected_slaves", "1", "has replicas"),
         ] {
             let refused = with(fact, value).unwrap_err();
