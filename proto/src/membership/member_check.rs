@@ -38,9 +38,10 @@ impl MemberCheck {
             .is_some_and(|status| !is_listed(view, *node, status))
     }
 
-    /// Records a status that was read on the latest connection.
-    pub fn on_status(&mut self, status: &NodeStatus) {
-        self.accepted = Some(status.clone());
+    /// Records a status that was read on the latest connection. Returns false if the server has
+    /// turned out to be the wrong member.
+    pub fn on_status(&mut self, status: &NodeStatus) -> bool {
+        self.accept(status, None)
     }
 
     /// Returns false if a new connection leads to the wrong member. `previous` is the last status
@@ -92,6 +93,7 @@ mod tests {
         assert!(!check.accept(&server("b"), None));
         assert!(check.accept(&server("c"), None), "it may be a's new server");
         assert!(check.expect(new.clone()));
+        assert!(!check.on_status(&server("c")));
         assert!(!check.accept(&server("c"), None));
         assert!(check.accept(&server("a"), Some(&server("c"))));
         assert!(!check.expect(node_a(5, &["a", "c"])));

@@ -355,7 +355,7 @@ impl<'a> ConnectionReader<'a> {
             ..Completion::default()
         };
         let mut consumed = 0;
-        let outcome = loop {
+        let mut outcome = loop {
             match self.inbox.next(consumed, self.in_flight.front_mut()) {
                 Ok(Next::More) => break Ok(()),
                 // B13: no key is tracked, so a push means that the data was flushed or replaced.
@@ -377,7 +377,9 @@ impl<'a> ConnectionReader<'a> {
         self.count = completion.count;
         if let Some(status) = &completion.status {
             self.status = status.clone();
-            self.pipeline.member_check.lock().on_status(status);
+            if !self.pipeline.member_check.lock().on_status(status) {
+                outcome = Err(NodeError::another_member());
+            }
         }
         if self.trust.wants_check(now) && !self.in_flight.iter().any(CommandGroup::is_check) {
             // B13: without a check in flight, held replies would wait until they time out.
