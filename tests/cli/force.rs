@@ -3,9 +3,9 @@
 use ringlock::{Config, Router};
 
 use crate::membership::{JOINT, SHORT};
-use crate::missed_changes::{FORCE, until_quarantined};
+use crate::missed_changes::FORCE;
 use crate::snapshots::{change, save, succeed};
-use crate::testbed::{Testbed, until};
+use crate::testbed::Testbed;
 
 #[test]
 fn a_repeated_force_says_that_the_node_may_have_been_removed() {
@@ -20,19 +20,31 @@ fn a_repeated_force_says_that_the_node_may_have_been_removed() {
 }
 
 #[test]
-fn status_does_not_advise_starting_the_nodes_of_an_unfinished_force() {
+fn status_and_doctor_do_not_advise_starting_the_nodes_of_an_unfinished_force() {
     let mut testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"60s\"");
     testbed.servers[1].kill();
     let arguments = ["force", "--abandon", "b", "--i-promise-they-never-return"];
-    let mut force = testbed.command(&arguments).spawn().unwrap();
-    until_quarantined(&testbed.servers[0]);
-    force.kill().unwrap();
-    force.wait().unwrap();
-    let (human, _) = testbed.both(&["status"], 4);
+    testbed.interrupt(&arguments, "waiting for nodes to be readmitted");
+    for command in ["status", "doctor"] {
+        let (human, _) = testbed.both(&[command], 4);
+        assert!(
+            human.contains("keep the abandoned nodes down") && !human.contains("start b"),
+            "{human}"
+        );
+    }
+}
+
+#[test]
+fn a_force_that_leaves_too_few_nodes_names_the_replicas_option() {
+    let mut testbed = Testbed::short(3, 3, 3);
+    testbed.servers[1..].iter_mut().for_each(|it| it.kill());
+    let force = format!("{FORCE} --abandon b --abandon c");
+    let run = testbed.shell(&force);
     assert!(
-        human.contains("keep the abandoned nodes down") && !human.contains("start b"),
-        "{human}"
+        run.code == 2 && run.stderr.contains("--replicas"),
+        "{run:?}"
     );
+    succeed(&testbed, &format!("{force} --replicas 1"));
 }
 
 #[test]
@@ -49,11 +61,7 @@ fn a_force_on_an_empty_node_needs_the_whole_file_and_makes_jobs_wait() {
         "{run:?}"
     );
     let arguments = ["force", "--abandon", "b", "--i-promise-they-never-return"];
-    let mut force = testbed.command(&arguments).spawn().unwrap();
-    let has_state = || redis::Cmd::exists("ringlock!m").query(&mut testbed.servers[0].client());
-    until("a is quarantined", || has_state().unwrap());
-    force.kill().unwrap();
-    force.wait().unwrap();
+    testbed.interrupt(&arguments, "waiting until all earlier locks");
     testbed.configure(&testbed.urls()[..1], 1, SHORT);
     let run = testbed.shell("ringlock exec k --wait 100ms -- true");
     assert!(run.code == 3 && run.stderr.contains("not ready"), "{run:?}");

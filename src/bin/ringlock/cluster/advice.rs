@@ -100,9 +100,7 @@ impl ClusterSnapshot<'_> {
         if self.served_elsewhere().is_some() {
             return advice;
         }
-        let mut records = (self.server_reports.iter())
-            .filter_map(|it| QuarantineRecord::from_status(self.status(&it.name)?));
-        advice.is_forcing = self.view.is_none() && records.any(|it| it.requirements.is_forced);
+        advice.is_forcing = self.is_forcing();
         if self.view.is_none() && !advice.is_forcing {
             advice.unlisted = self.unlisted_members();
         }
@@ -148,6 +146,13 @@ impl ClusterSnapshot<'_> {
             advice.add_force(topologies);
         }
         advice
+    }
+
+    /// Returns true if a `force` has begun and not finished.
+    pub(crate) fn is_forcing(&self) -> bool {
+        let mut records = (self.server_reports.iter())
+            .filter_map(|it| QuarantineRecord::from_status(self.status(&it.name)?));
+        self.view.is_none() && records.any(|it| it.requirements.is_forced)
     }
 
     /// Returns true if enough members are reachable and still have their data to vote on the next

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use clap::Args;
 use ringlock::proto::membership::quarantine_record::is_for_new_cluster;
 use ringlock::rebalancer::{ForceOutlook, RebalanceError};
-use ringlock::{Change, Config, Init};
+use ringlock::{Change, Config, Error, Init};
 
 use crate::change_run::{self, ChangeOptions};
 use crate::cluster::{Cluster, ServerReport};
@@ -189,6 +189,10 @@ fn refusal(error: &RebalanceError) -> Option<Failure> {
         RebalanceError::UnknownNode { .. } => (
             error.to_string(),
             "if an earlier force has already removed the node, remove it from the configuration too",
+        ),
+        RebalanceError::Cluster(Error::Config(_)) => (
+            format!("{error:#}"),
+            "keep at least one node, and give --replicas an odd number that the remaining nodes allow; `ringlock status` prints such a command",
         ),
         _ => return None,
     };

@@ -68,7 +68,7 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
             let remedy = "upgrade this program, or repair the servers that serve it";
             return report.fail("view", None, detail, remedy);
         }
-        ViewState::Unknown { silent } if is_any_reached => {
+        ViewState::Unknown { silent } if is_any_reached && !snapshot.is_forcing() => {
             let detail = format!(
                 "no view is known: {} could not be queried",
                 silent.join(", ")
@@ -84,6 +84,12 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
     let unlisted = unlisted.collect::<Vec<_>>().join(", ");
     match config.router.init {
             _ if !is_any_reached => {}
+            _ if snapshot.is_forcing() => report.fail(
+                "view",
+                None,
+                "a force has not finished, so no key can be locked",
+                remedy(config, snapshot),
+            ),
             _ if !unlisted.is_empty() => report.fail(
                 "view",
                 None,
