@@ -647,3 +647,50 @@ async fn a_bootstrap_that_a_failover_overtakes_ends_on_the_new_primary() {
     let _router = connect.await.unwrap().unwrap();
     assert!(exists(&watched.replica, "ringlock!id"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_sentinel_does_not_slow_the_search_for_old_primaries() {
+    let watched = Watched::start(1);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let last_host = format!(",{}/{SERVICE}", silent.local_addr().unwrap());
+    let url = watched.url().replace(&format!("/{SERVICE}"), &last_host);
+    let builder = builder().configure(|config| config.router.max_ttl = ms(6_000));
+    builder
+        .init(Init::Wait)
+        .node("a", url)
+        .connect()
+        .await
+        .unwrap();
+    silent.set_nonblocking(true).unwrap();
+    // With a timeout of 2 s each, three checks would fit between the first and the last.
+    let checks = silent.incoming().map_while(Result::ok).count();
+    assert!(checks > 5, "{checks}");
+}
+
+#[cfg(feature = "cli")]
+#[test]
+fn doctor_compares_the_replica_lag_with_the_failover_delay() {
+    let watched = Watched::start(1);
+    redis::cmd("CONFIG")
+        .arg(&["SET", "min-replicas-to-write", "1"])
+        .exec(&mut admin(&watched.primary))
+        .unwrap();
+    for (delay, expected) in [
+        ("5000", "is 10 s, but down-after-milliseconds is 5000 ms"),
+        ("30000", "a primary that is cut off stops writing"),
+    ] {
+        redis::cmd("SENTINEL")
+            .arg(&["SET", SERVICE, "down-after-milliseconds", delay])
+            .exec(&mut watched.sentinels[0].client())
+            .unwrap();
+        let output = std::process::Command::new(env!("CARGO_BIN_EXE_ringlock"))
+            .args(["doctor", "--json"])
+            .env("RINGLOCK_NODES", watched.url())
+            .output()
+            .unwrap();
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains(expected),
+            "{output:?}"
+        );
+    }
+}

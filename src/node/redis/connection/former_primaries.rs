@@ -6,9 +6,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 
-use crate::clock;
+use crate::clock::{self, StallAwareTimeout};
 use crate::config::node_url::Endpoint;
 use crate::node::redis::connection::address::{Address, ConnectTarget, Service};
 use crate::node::redis::connection::attempt::Attempt;
@@ -20,6 +22,10 @@ use crate::telemetry::events;
 
 /// How long all sentinels may take to answer. One alone gets half of that.
 const SENTINEL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the other sentinels may take once one has listed a replica. An old primary can resume
+/// and be demoted while a check waits for a sentinel that is down (D14).
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How long the servers that they name may take.
 const SERVER_TIMEOUT: Duration = Duration::from_millis(800);
@@ -36,14 +42,12 @@ pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
         return Vec::new();
     };
     let attempt = Attempt::until(clock::now() + SENTINEL_TIMEOUT);
-    let sentinels = service.sentinels.all.iter();
-    let lists = sentinels.map(|sentinel| attempt.limit(service.servers(sentinel, &attempt)));
-    let (current, lists) = tokio::join!(service.primary(&attempt), join_all(lists));
+    let (current, listed) = tokio::join!(service.primary(&attempt), service.all_servers(&attempt));
     let Some(current) = current.ok().and_then(|place| place.endpoint()) else {
         return Vec::new();
     };
     let mut servers: Vec<Endpoint> = Vec::new();
-    for server in lists.into_iter().flatten().flatten().flatten() {
+    for server in listed {
         if server != current && !servers.contains(&server) && servers.len() < MAX_SERVERS {
             servers.push(server);
         }
@@ -72,6 +76,22 @@ pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
 }
 
 impl Service {
+    /// Returns the servers that the sentinels list, with repetitions.
+    async fn all_servers(&self, attempt: &Attempt) -> Vec<Endpoint> {
+        let sentinels = self.sentinels.all.iter();
+        let mut lists: FuturesUnordered<_> =
+            sentinels.map(|it| self.servers(it, attempt)).collect();
+        let (mut timeout, mut servers) = (StallAwareTimeout::until(attempt.deadline), Vec::new());
+        while let Some(Some(list)) = timeout.limit(lists.next()).await {
+            let list = list.unwrap_or_default();
+            if list.len() > 1 {
+                timeout.shorten_to(STRAGGLER_TIMEOUT);
+            }
+            servers.extend(list);
+        }
+        servers
+    }
+
     /// Returns every server of the service that `sentinel` knows. While a failover is in
     /// progress the old primary is still the service's master, and afterward a replica.
     async fn servers(&self, sentinel: &Address, attempt: &Attempt) -> Option<Vec<Endpoint>> {

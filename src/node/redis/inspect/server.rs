@@ -4,8 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use super::{Inspector, REPLY_TIMEOUT};
+use crate::clock;
 use crate::config::{Config, ConfigError, NodeConfig, Password, substitute};
-use crate::node::redis::connection::address::Address;
+use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::options::{RedisOptions, permit_names};
@@ -121,6 +122,21 @@ impl Server {
     /// Returns the address, without credentials.
     pub fn address(&self) -> String {
         self.address.to_string()
+    }
+
+    /// Returns how long the primary may be unreachable before a sentinel considers it down. `None`
+    /// if the address names no sentinels, or none reports the setting.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    #[doc(hidden)]
+    pub async fn sentinel_failover_delay(&self) -> Option<Duration> {
+        let ConnectTarget::Service(service) = &self.address.target else {
+            return None;
+        };
+        service
+            .failover_delay(&Attempt::until(clock::now() + REPLY_TIMEOUT))
+            .await
     }
 
     /// Connects and logs in.

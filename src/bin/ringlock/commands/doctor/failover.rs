@@ -6,7 +6,9 @@
 //! writes once they have lost a replica.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
+use ringlock::node::redis::inspect::Server;
 use ringlock::proto::membership::identity::{names_redis_cluster, names_sentinels};
 
 use crate::checklist::Report;
@@ -16,6 +18,7 @@ const CHECK: &str = "failover";
 
 const MIN_REPLICAS: &str = "min-replicas-to-write";
 const MAX_LAG: &str = "min-replicas-max-lag";
+const DOWN_AFTER: &str = "down-after-milliseconds";
 const NODE_TIMEOUT: &str = "cluster-node-timeout";
 
 const REMEDY: &str = "on each primary and its replicas, set min-replicas-to-write to the number of replicas, and min-replicas-max-lag (seconds, not 0) below the failover delay (Sentinel: down-after-milliseconds; Redis Cluster: cluster-node-timeout); a node then grants nothing while a replica is missing. Or use three or more servers without failover. Until then, a sentinel user needs SENTINEL MASTER and SENTINEL REPLICAS, or a failover is unsafe even without a partition";
@@ -32,7 +35,7 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         let is_clustered = names_redis_cluster(&address);
         let outcome = match &mut server_report.seen {
             Ok(seen) if has_sentinels || replicas(seen) > 0 => {
-                check_settings(seen, is_clustered).await
+                check_settings(seen, &server_report.node.server).await
             }
             Err(_) if has_sentinels || is_clustered => Err("its settings cannot be read".into()),
             _ => continue,
@@ -125,7 +128,7 @@ fn replicas(seen: &Inspection<'_>) -> u64 {
 
 /// Checks that the primary stops writing when it loses any replica. With a lower
 /// `min-replicas-to-write`, one replica can stay with it while another is promoted.
-async fn check_settings(seen: &mut Inspection<'_>, is_clustered: bool) -> Result<(), String> {
+async fn check_settings(seen: &mut Inspection<'_>, server: &Server) -> Result<(), String> {
     let needed = replicas(seen).max(1);
     let min_replicas = numeric_setting(seen, MIN_REPLICAS).await?;
     if min_replicas < needed {
@@ -135,14 +138,26 @@ async fn check_settings(seen: &mut Inspection<'_>, is_clustered: bool) -> Result
     if max_lag == 0 {
         return Err(format!("{MAX_LAG} is 0, which disables {MIN_REPLICAS}"));
     }
-    // Other servers do not know their failover delay.
-    if is_clustered {
-        let timeout_ms = numeric_setting(seen, NODE_TIMEOUT).await?;
-        if max_lag.saturating_mul(1000) >= timeout_ms {
-            return Err(format!(
-                "{MAX_LAG} is {max_lag} s, but {NODE_TIMEOUT} is {timeout_ms} ms"
-            ));
-        }
+    let (setting, delay) = if names_redis_cluster(&server.address()) {
+        (
+            NODE_TIMEOUT,
+            Duration::from_millis(numeric_setting(seen, NODE_TIMEOUT).await?),
+        )
+    } else if names_sentinels(&server.address()) {
+        let delay = server.sentinel_failover_delay().await;
+        (
+            DOWN_AFTER,
+            delay.ok_or("no sentinel answers SENTINEL MASTER")?,
+        )
+    } else {
+        // Other servers do not know their failover delay.
+        return Ok(());
+    };
+    if Duration::from_secs(max_lag) >= delay {
+        let millis = delay.as_millis();
+        return Err(format!(
+            "{MAX_LAG} is {max_lag} s, but {setting} is {millis} ms"
+        ));
     }
     Ok(())
 }
