@@ -148,8 +148,7 @@ fn the_commands_that_it_prints_work_as_printed() {
 
 #[test]
 fn a_node_on_which_the_user_may_not_lock_stops_a_seal() {
-    let testbed = Testbed::new(3, 3);
-    testbed.init();
+    let testbed = Testbed::short(3, 3, 3);
     for rights in [&["-pexpire"][..], &["+pexpire", "resetkeys", "~ringlock!*"]] {
         let mut deny = redis::cmd("ACL");
         deny.arg("SETUSER").arg("default").arg(rights);
