@@ -15,7 +15,7 @@ mod observations;
 pub(crate) mod options;
 pub(crate) mod progress;
 pub(crate) mod proposer;
-mod recheck;
+pub(crate) mod recheck;
 pub(crate) mod reconciler;
 pub(crate) mod refresh;
 pub(crate) mod registry;

@@ -219,6 +219,7 @@ impl Rebalancer {
         if let Some((twin, _)) = twin {
             return refuse(format!("it is the same server as {}", twin.name));
         }
+        joining::check_address_is_free(handle, &plan.to, view_nodes.handles())?;
         joining::check_stored_views(&view_nodes.view, vec![(handle, &status)]).await?;
         match self.foreign(handle, &status).await {
             Some(view) => Err(joining::member_of_other_cluster(&handle.name, view)),

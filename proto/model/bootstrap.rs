@@ -13,6 +13,7 @@ use ringlock_proto::membership::bootstrap::{
 };
 use ringlock_proto::membership::former_primary::was_bypassed;
 use ringlock_proto::membership::identity::{has_left, stored_view, vouches_for};
+use ringlock_proto::membership::missed_change::latest_known;
 use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
@@ -150,18 +151,26 @@ impl Explored {
                 return plan.homes().all(is_empty).then(|| (goal, plan.homes()));
             }
             Source::ForceInChange(plan) => return self.force_in_change(world, plan),
-            Source::File(plan) => (plan, true),
+            Source::File(plan) | Source::FileAfterReading(plan) => (plan, true),
             Source::Urls(plan) => (plan, false),
         };
-        self.configured_goal(world, plan, names_all_nodes)
+        let has_read = matches!(self.source(who), Source::FileAfterReading(_));
+        self.configured_goal(
+            world,
+            plan,
+            names_all_nodes,
+            has_read.then_some(&self.first),
+        )
     }
 
-    /// Returns the goal of a new process whose file or URLs describe `plan`.
+    /// Returns the goal of a new process whose file or URLs describe `plan`, and that has `read`
+    /// a view earlier.
     fn configured_goal(
         &self,
         world: &World,
         plan: Plan,
         names_all_nodes: bool,
+        read: Option<&View>,
     ) -> Option<(Goal, Range<usize>)> {
         let newest = |servers: Range<usize>| {
             let reachable = servers.filter(|it| !self.scenario.hidden_from_starters.contains(it));
@@ -178,7 +187,9 @@ impl Explored {
         if let Some(view) = newest(plan.homes()) {
             return restart(&view);
         }
-        if let Some(view) = self.stored(world, plan) {
+        let stored = self.stored(world, plan).map(Arc::unwrap_or_clone);
+        let remembered = read.filter(|_| !self.scenario.is(Mutant::ViewForgotten));
+        if let Some(view) = latest_known(stored, false, remembered.cloned()) {
             if names_all_nodes && self.finishes_force(world, plan) {
                 return Some((Goal::finish_force(&view, plan.topology()), plan.homes()));
             }
@@ -202,7 +213,7 @@ impl Explored {
         let mut statuses = world.nodes[plan.homes()]
             .iter()
             .map(|it| faults::status(it));
-        if is_outdated && statuses.all(|status| status.nonce.is_none()) {
+        if is_outdated && read.is_none() && statuses.all(|status| status.nonce.is_none()) {
             return None;
         }
         let mut goal = Goal::first(plan.topology(), names_all_nodes, false);

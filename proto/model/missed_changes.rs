@@ -6,7 +6,7 @@ use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::NodeState;
 
 use crate::cluster::{Plan, home_of, name};
-use crate::deployments::{ONE_NODE, ONE_URL_ALONE, RETIRED_URL};
+use crate::deployments::{ONE_NODE, ONE_URL_ALONE, RETIRED_URL, STALE_FILE_ALONE};
 use crate::faults;
 use crate::losses::LOST_AFTER_CHANGE;
 use crate::properties::{Claim, Seen};
@@ -60,6 +60,14 @@ pub(crate) const REJOINING: Scenario = Scenario {
     })],
     claims: &[Claim::Exclusion, Claim::OneCluster],
     ..RETIRED_URL
+};
+
+/// A process with an outdated file reads the view, and the server restarts empty during its connect.
+pub(crate) const LOST_DURING_CONNECT: Scenario = Scenario {
+    name: "the view is lost during a connect",
+    loss: Some(Loss::Wipe),
+    sources: &[Source::FileAfterReading(ONE_NODE)],
+    ..STALE_FILE_ALONE
 };
 
 const THIRD_NODE: Plan = Plan {
@@ -137,6 +145,7 @@ impl Explored {
 
 each_holds! {
     a_force_on_an_empty_node_breaks_no_claim: FORCED_WITHOUT_VIEW,
+    a_loss_during_a_connect_breaks_no_claim: LOST_DURING_CONNECT,
     a_rejoining_server_breaks_no_claim: REJOINING,
     a_missed_change_breaks_no_claim: MISSED_CHANGE,
     a_force_after_a_missed_change_breaks_no_claim: FORCED_AFTER_MISSED_CHANGE,

@@ -107,6 +107,8 @@ pub(crate) enum Source {
     EarlierCluster,
     /// A configuration file.
     File(Plan),
+    /// Like `File`, but the process read the first view before the servers lost it.
+    FileAfterReading(Plan),
     /// A list of URLs.
     Urls(Plan),
     /// An operator who continues with these nodes.
@@ -501,6 +503,8 @@ pub(crate) enum Mutant {
     RemainingNodesUncounted,
     /// A force can be finished before it has stopped the nodes that were leaving.
     LeavingNodesIgnored,
+    /// A connecting process forgets a view when the servers lose it.
+    ViewForgotten,
 }
 
 /// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a wait, even

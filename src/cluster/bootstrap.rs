@@ -317,6 +317,9 @@ async fn distribute(
     let adopted = answers.iter().filter(is_done).count();
     events::first_start(view.id(), adopted, members.len());
     if adopted >= view.majority() {
+        if let indexes @ [_, ..] = bootstrap.disagreeing_clocks() {
+            events::clocks_disagree(view.id(), &clock_offsets(servers, indexes));
+        }
         let referrals = bootstrap.referrals(&view).into_iter();
         let referrals: Vec<_> = referrals
             .map(|(at, it)| (servers[at].clone(), it))
@@ -346,14 +349,18 @@ fn stopped(reason: StopReason, servers: &[NodeHandle]) -> Result<Outcome, Error>
             servers[index].name
         ),
         StopReason::ClocksDisagree(indexes) => {
-            let offsets = indexes.iter().map(|&index| clock_offset(&servers[index]));
             format!(
                 "the first fencing token is derived from the current time, but {}: correct the clocks; if these servers never held a lock, `ringlock init --now` skips this check",
-                offsets.collect::<Vec<_>>().join(", and ")
+                clock_offsets(servers, &indexes)
             )
         }
     };
     Err(Error::Uninitialised { detail })
+}
+
+fn clock_offsets(servers: &[NodeHandle], indexes: &[usize]) -> String {
+    let offsets = indexes.iter().map(|&index| clock_offset(&servers[index]));
+    offsets.collect::<Vec<_>>().join(", and ")
 }
 
 fn clock_offset(server: &NodeHandle) -> String {

@@ -19,7 +19,7 @@ use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::identity::{has_left, keeps_address, vouches_for};
 use crate::proto::membership::loss_waits::waits_after_loss;
-use crate::proto::membership::missed_change::may_be_outdated;
+use crate::proto::membership::missed_change::{latest_known, may_be_outdated};
 use crate::proto::membership::quarantine_record::remain_after_force;
 use crate::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use crate::proto::membership::topology::Topology;
@@ -85,6 +85,7 @@ pub(crate) async fn establish(
         });
         let error = match round? {
             Round::Connected(view, handles) => {
+                options.remembered = None;
                 registry.check_on_data_loss(view.on_data_loss())?;
                 config_check::report(options, &view, &registry.seeds());
                 return Ok((*view, handles));
@@ -124,17 +125,19 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     let seeds = registry.seeds();
     let snapshot = ClusterSnapshot::poll_seeds(&seeds).await;
     let is_served = snapshot.newest().is_some();
-    let known = if is_served {
+    let found = if is_served {
         snapshot.newest_view().await?
     } else if options.is_for_force {
         snapshot.check_for_force()?.stored_view().await?
     } else {
         snapshot.check()?.stored_view().await?
     };
-    if let Some(known) = &known
-        && config_check::adopt_key_prefix(options, known, registry)?
-    {
-        return Box::pin(round(options, registry)).await;
+    let known = latest_known(found, is_served, options.remembered.clone());
+    if let Some(known) = &known {
+        options.remembered = Some(known.clone());
+        if config_check::adopt_key_prefix(options, known, registry)? {
+            return Box::pin(round(options, registry)).await;
+        }
     }
     // F2: only a file can finish a force, because the stored view still names the abandoned nodes.
     let finishes_force = options.on_mismatch.is_some()
@@ -269,7 +272,7 @@ async fn start(
 
 /// Joins the cluster of `known`, a view that `seeds` serve or have stored.
 async fn join(
-    options: &ConnectOptions,
+    options: &mut ConnectOptions,
     mut known: View,
     seeds: &ClusterSnapshot<'_>,
     registry: &NodeRegistry,
@@ -277,6 +280,7 @@ async fn join(
     // The seeds may have been retired since, so the members are asked for later views.
     let mut first_round = Some(seeds);
     loop {
+        options.remembered = Some(known.clone());
         let handles = registry.members_to_ask(&known)?;
         for handle in &handles {
             // A2: the cluster's setting applies from now on, also to a bootstrap.

@@ -25,6 +25,8 @@ pub(crate) struct ConnectOptions {
     pub(crate) has_adopted_prefix: bool,
     /// How many of the listed servers were found to have left the cluster.
     pub(crate) retired_seeds: usize,
+    /// The latest view that an unfinished connect has read.
+    pub(crate) remembered: Option<View>,
     /// Whether the router connects for a `force`: it accepts a view that is only stored, and treats
     /// a first start as forced.
     pub(crate) is_for_force: bool,

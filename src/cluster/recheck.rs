@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use crate::clock;
 use crate::cluster::failover::{Stop, stop_former_primaries};
-use crate::cluster::nodes::ViewNodes;
+use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::Error;
@@ -104,18 +104,17 @@ pub(crate) async fn foreign_views_near(
 /// later bootstrap counts the time in quarantine, and may no longer find them (T9). Returns a
 /// later view that one of them knew.
 pub(crate) async fn before_quarantine(
-    view_nodes: &ViewNodes,
+    view: &View,
+    handles: &[NodeHandle],
     members: &ClusterSnapshot<'_>,
 ) -> Option<View> {
     let mut answers = members.answers();
     let is_due = answers.any(|(_, status)| status.standing() == NodeState::Absent);
-    if !is_due || members.can_vote(&view_nodes.view) {
+    if !is_due || members.can_vote(view) {
         return None;
     }
-    let stored = stop_former_primaries(view_nodes.handles(), Stop::All)
-        .await
-        .view;
-    stored.filter(|stored| stored.id().epoch > view_nodes.view.id().epoch)
+    let stored = stop_former_primaries(handles, Stop::All).await.view;
+    stored.filter(|stored| stored.id().epoch > view.id().epoch)
 }
 
 /// Returns how much longer to leave alone a member that has just restarted with its append-only

@@ -364,7 +364,9 @@ impl Reconciler {
         }
         // T9: stop former primaries first. A later bootstrap counts the time in quarantine toward
         // its wait, which is only safe if they granted nothing during that time.
-        if let Some(later) = before_quarantine(view_nodes, &snapshot).await {
+        if let Some(later) =
+            before_quarantine(&view_nodes.view, view_nodes.handles(), &snapshot).await
+        {
             return self.follow(later);
         }
         transition.set_foreign_views(foreign);

@@ -12,6 +12,7 @@ use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
+use crate::cluster::recheck::before_quarantine;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Error, NodeCause};
 use crate::proto::membership::transition::{Action, Goal, Obstacle, Transition, WaitReason};
@@ -114,6 +115,10 @@ impl<'a> Executor<'a> {
             }
             let registry = self.rebalancer.leases.membership.registry();
             if joining::verify_aliases(&view, &self.goal, &snapshot, registry).await? {
+                continue;
+            }
+            if let Some(later) = before_quarantine(&view, &handles, &snapshot).await {
+                self.follow(later, &handles)?;
                 continue;
             }
             driver::observe(&mut self.transition, &handles, &snapshot);

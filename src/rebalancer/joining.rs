@@ -4,6 +4,7 @@ use crate::cluster::documents;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
+use crate::proto::membership::topology::{Node, Topology};
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeStatus, ViewId};
@@ -52,6 +53,34 @@ pub(super) async fn check_stored_views(
     let stored = documents::read(servers).await?;
     match stored.iter().find(|it| it.belongs_elsewhere(view)) {
         Some(found) => Err(member_of_other_cluster(&found.node, found.view.id())),
+        None => Ok(()),
+    }
+}
+
+/// Fails if `newcomer` has the address that the `planned` topology records for one of the `members`,
+/// which has moved without a plan (D18).
+pub(super) fn check_address_is_free(
+    newcomer: &NodeHandle,
+    planned: &Topology,
+    members: &[NodeHandle],
+) -> Result<(), RebalanceError> {
+    let address = newcomer.node.address();
+    let has_moved = |name: &str| {
+        members
+            .iter()
+            .any(|it| *it.name == *name && it.node.address() != address)
+    };
+    match planned
+        .nodes
+        .iter()
+        .find(|it| it.address == address && has_moved(&it.name))
+    {
+        Some(Node { name, .. }) => Err(RebalanceError::Newcomer {
+            name: newcomer.name.to_string(),
+            reason: format!(
+                "the cluster still has node {name} at that address: record its move first"
+            ),
+        }),
         None => Ok(()),
     }
 }

@@ -217,6 +217,7 @@ impl RouterBuilder {
             listener,
             has_adopted_prefix: false,
             retired_seeds: 0,
+            remembered: None,
             is_for_force: config.is_for_force,
         };
         establish(&config, options, Arc::new(registry)).await

@@ -245,6 +245,13 @@ pub(crate) fn first_start(view: ViewId, adopted: usize, nodes: usize) {
     info!(target: VIEW, event = "first_start", %view, adopted, nodes, "bootstrapped");
 }
 
+/// A bootstrap took the time-based epoch from the slowest clock.
+pub(crate) fn clocks_disagree(view: ViewId, offsets: &str) {
+    const RISK: &str = "the bootstrap used the slowest clock, so fencing tokens may have decreased if the servers lost their latest state: correct the clocks, and see `ringlock raise-fences --help`";
+    warn!(target: VIEW, event = "clocks_disagree", %view, offsets = %Plain(offsets), "the clocks disagree; {RISK}");
+    notice::print_without_subscriber(&Plain(format_args!("warning: {offsets}; {RISK}")));
+}
+
 /// A cluster that lost everything has no view yet.
 pub(crate) fn first_start_failed(error: &Error) {
     error!(target: VIEW, event = "first_start_failed", error = %Plain(error), "bootstrap failed");

@@ -237,3 +237,13 @@ fn doctor_does_not_count_joining_nodes_against_a_failover() {
         "{run:?}"
     );
 }
+
+#[test]
+fn doctor_warns_of_any_failover_in_a_cluster_that_continues_after_a_data_loss() {
+    let (primary, _replicas) = replicated(1);
+    let testbed =
+        Testbed::from_servers(vec![primary, RedisServer::start(), RedisServer::start()], 1);
+    testbed.configure(&testbed.urls(), 1, "on_data_loss = \"continue\"");
+    succeed(&testbed, "ringlock init");
+    assert_eq!(check(&testbed)["verdict"], "warn");
+}

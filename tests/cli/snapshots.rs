@@ -1,7 +1,10 @@
 //! Servers that come back with an outdated state, and files with outdated addresses.
 
+use ringlock::proto::membership::identity::stored_view;
+use ringlock::proto::membership::view::View;
 use ringlock_test_support::RedisServer;
-use ringlock_test_support::proxy::{Mode, Proxy};
+use ringlock_test_support::proxy::{Mode, Proxy, Target};
+use ringlock_test_support::shim::{self, Shim};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -416,4 +419,64 @@ fn apply_admits_the_planned_server_although_the_file_has_that_name_elsewhere() {
     };
     let members: Vec<bool> = testbed.servers.iter().map(has_view).collect();
     assert_eq!(members, [true, false, true]);
+}
+
+#[test]
+fn a_bootstrap_from_a_snapshot_warns_of_a_slow_clock() {
+    let directory = tempfile::tempdir().unwrap();
+    let library = shim::compile(directory.path()).unwrap();
+    let mut shim = Shim::new(library, directory.path().join("settings"));
+    let mut testbed = Testbed::from_servers(vec![RedisServer::start_in(shim.environment())], 1);
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    succeed(&testbed, "ringlock init --now");
+    save(&testbed.servers[0]);
+    shim.step(-240 * 3_600_000);
+    testbed.servers[0].restart();
+    let run = testbed.shell("ringlock exec k -- true");
+    assert!(
+        run.code == 0 && run.stderr.contains("240.0 hours behind"),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn doctor_warns_of_a_view_without_a_key_prefix() {
+    let testbed = Testbed::short(1, 1, 1);
+    let mut client = testbed.servers[0].client();
+    let document: String = redis::Cmd::hget("ringlock!m", "doc")
+        .query(&mut client)
+        .unwrap();
+    let view = stored_view(&document).unwrap();
+    let mut topology = view.topology().clone();
+    topology.cluster = "c0ffee".into();
+    let view = View::stable(view.id().epoch, topology, &view.nonces()).unwrap();
+    redis::pipe()
+        .set("ringlock!id", view.id().to_string())
+        .hset("ringlock!m", "doc", &**view.document())
+        .exec(&mut client)
+        .unwrap();
+    let (text, _) = testbed.both(&["doctor"], 0);
+    assert!(text.contains("without a key_prefix"), "{text}");
+}
+
+#[test]
+fn an_unrecorded_move_is_reported_and_its_old_address_is_not_reused() {
+    let testbed = Testbed::from_servers(vec![RedisServer::start(), RedisServer::start()], 1);
+    let target = Target::new(testbed.servers[0].socket());
+    let old_address = Proxy::on(
+        testbed.file().with_file_name("old"),
+        target.clone(),
+        Mode::Pass,
+    );
+    testbed.configure(&[old_address.url()], 1, SHORT);
+    succeed(&testbed, "ringlock init --now");
+    target.set(testbed.servers[1].socket());
+    testbed.configure(&testbed.urls()[..1], 1, SHORT);
+    let run = testbed.run(&["readmit", "--wait"]);
+    assert!(run.code == 0 && run.stderr.contains("plan move"), "{run:?}");
+    let run = testbed.run(&["plan", "add", "b", "--url", &old_address.url()]);
+    assert!(
+        run.code == 3 && run.stderr.contains("record its move"),
+        "{run:?}"
+    );
 }

@@ -440,3 +440,22 @@ async fn a_sealed_server_that_evicts_after_its_restart_waits() {
         .unwrap();
     assert_eq!(guard.fence().epoch(), before + 2, "it was excluded first");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connect_remembers_a_view_that_the_servers_lose() {
+    let (mut servers, urls) = servers(2, &[]);
+    let router = builder(&urls).connect().await.unwrap();
+    let epoch = router.view().id().epoch;
+    router.shutdown().await;
+    redis::cmd("SAVE").exec(&mut servers[0].client()).unwrap();
+    servers[1].kill();
+    servers[0].restart();
+    let (report, mut progress) = tokio::sync::mpsc::unbounded_channel();
+    let partial = builder(&urls[..1]).on_progress(move |_| _ = report.send(()));
+    let connecting = tokio::spawn(partial.connect());
+    progress.recv().await.unwrap();
+    servers[0].flush();
+    servers[1].spawn();
+    let view = connecting.await.unwrap().unwrap().view();
+    assert_eq!((view.len(), view.id().epoch), (2, epoch + 16));
+}

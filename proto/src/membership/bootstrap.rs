@@ -379,6 +379,11 @@ impl Bootstrap {
             .collect()
     }
 
+    /// Returns the indexes of the servers whose clocks keep this process from trusting its own (T4).
+    pub fn disagreeing_clocks(&self) -> &[usize] {
+        &self.clock_epoch.1
+    }
+
     /// Returns true if the first server has this process's nonce.
     pub fn is_leader(&self) -> bool {
         self.servers[0].is_own()
@@ -457,12 +462,14 @@ impl Bootstrap {
         }
         // T4: only the time-derived epoch keeps fences above those of a cluster that left no
         // record.
-        let (_, wrong_clocks) = &self.clock_epoch;
+        let wrong_clocks = self.disagreeing_clocks();
         if self.knows_no_epoch() && !is_waived && !wrong_clocks.is_empty() {
             if self.needs_history() {
                 return Some(Step::Observe);
             }
-            return Some(Step::Stop(StopReason::ClocksDisagree(wrong_clocks.clone())));
+            return Some(Step::Stop(StopReason::ClocksDisagree(
+                wrong_clocks.to_vec(),
+            )));
         }
         None
     }

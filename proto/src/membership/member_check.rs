@@ -55,8 +55,9 @@ impl MemberCheck {
                 let has_view = status.served() == Some(view.id()) || view.indices().any(is_member);
                 has_view.then(|| is_member(*node))
             });
+        // A server that has restarted grants nothing, and may be readmitted as this node.
         let is_peer = |it: &NodeStatus| {
-            it.serving.is_some() && it.serving == status.serving && it.nonce != status.nonce
+            status.served().is_some() && it.serving == status.serving && it.nonce != status.nonce
         };
         let is_accepted = by_view.unwrap_or_else(|| !previous.is_some_and(is_peer));
         self.accepted = is_accepted.then(|| status.clone());
@@ -97,5 +98,10 @@ mod tests {
         assert!(!check.accept(&server("c"), None));
         assert!(check.accept(&server("a"), Some(&server("c"))));
         assert!(!check.expect(node_a(5, &["a", "c"])));
+        let restarted = NodeStatus {
+            incarnation: "next run".into(),
+            ..server("c")
+        };
+        assert!(check.accept(&restarted, Some(&server("a"))));
     }
 }

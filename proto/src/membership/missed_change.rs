@@ -92,3 +92,18 @@ pub fn prefers_stored<'s>(
 pub(crate) fn is_same_node(member: &Node, (name, address): (&str, &str)) -> bool {
     member.name == name || !address.is_empty() && member.address == address
 }
+
+/// Chooses between the view `found` on the servers and the one `remembered` from an earlier read,
+/// which they may have lost since (T5). A view that `is_served` under another cluster name wins.
+pub fn latest_known(
+    found: Option<View>,
+    is_served: bool,
+    remembered: Option<View>,
+) -> Option<View> {
+    let cluster = found.as_ref().map(View::cluster);
+    let remembered = remembered.filter(|it| !is_served || cluster == Some(it.cluster()));
+    remembered
+        .into_iter()
+        .chain(found)
+        .max_by_key(|view| view.id().epoch)
+}

@@ -860,6 +860,19 @@ mod tests {
     }
 
     #[test]
+    fn a_replaced_record_keeps_the_time_that_does_not_count() {
+        let mut script = Script::new(Goal::Keep, stable(4, &OLD));
+        script.serve(&["a", "c"]);
+        let mut record = QuarantineRecord::new("b", Requirements::default());
+        record.skipped = TTL;
+        script.sees("b", quarantined(&record.to_nonce("earlier")));
+        let [(_, Request::QuarantineWithView { nonce, .. })] = &script.reports()[..] else {
+            panic!("b was not quarantined again");
+        };
+        assert_eq!(QuarantineRecord::from_nonce(nonce).unwrap().skipped, TTL);
+    }
+
+    #[test]
     fn a_node_that_is_behind_receives_the_view() {
         let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.sees("a", quarantined("nonce of a"));

@@ -221,7 +221,14 @@ impl Transition {
                 own.wait = own.wait.max(self.foreign_views.wait());
                 let recorded = QuarantineRecord::from_status(status);
                 let required = recorded.map_or(own, |record| record.requirements.merge(own));
-                let nonce = QuarantineRecord::new(name, required).to_nonce(&fresh);
+                let mut record = QuarantineRecord::new(name, required);
+                // T2: a server that is already quarantined keeps counting from the earlier start.
+                let is_counting = status.standing() == NodeState::Quarantined;
+                record.skipped = recorded
+                    .filter(|_| is_counting)
+                    .map(|it| it.skipped)
+                    .unwrap_or_default();
+                let nonce = record.to_nonce(&fresh);
                 // T11: only the server's own view tells later processes about the conflict.
                 if self.foreign_views.has_conflict_on(name, &self.view) {
                     return quarantine(status, nonce);

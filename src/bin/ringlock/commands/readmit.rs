@@ -52,6 +52,8 @@ struct Readmitted {
     view: String,
     /// Nodes that were readmitted.
     readmitted: Vec<String>,
+    #[serde(skip)]
+    unrecorded_moves: Vec<String>,
     /// The nodes that are not serving or are still settling, with reasons.
     out: Vec<UnavailableNode>,
     /// The time until the last node has settled, if all are serving.
@@ -98,6 +100,9 @@ pub(crate) async fn run(
         |reported| reported.out.iter().map(|out| out.node.as_bytes()).collect(),
         human,
     )?;
+    for warning in &reported.unrecorded_moves {
+        output.note(warning);
+    }
     Ok(if reported.out.is_empty() {
         ExitCode::SUCCESS
     } else {
@@ -205,6 +210,7 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
     Ok(Readmitted {
         view: view.id().to_string(),
         readmitted: Vec::new(),
+        unrecorded_moves: snapshot.unrecorded_moves(),
         settled_in: settled_in.filter(|_| out.iter().all(|out| out.state == State::Settling)),
         out,
     })

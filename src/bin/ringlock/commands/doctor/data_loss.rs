@@ -6,6 +6,9 @@ use ringlock::{Config, Init, OnDataLoss};
 use crate::checklist::Report;
 use crate::cluster::{ClusterSnapshot, DATA_LOSS_WARNING};
 
+pub(super) const CONTINUE_REMEDY: &str =
+    "nothing, if two holders do no harm; otherwise run `ringlock plan on-data-loss wait`";
+
 /// Shows the cluster's setting, or that of a cluster which `config` would create. `configured` is
 /// the process's own setting: `config` may have the cluster's.
 pub(super) fn check(
@@ -21,8 +24,7 @@ pub(super) fn check(
         .map_or(configured, |view| view.on_data_loss());
     match (served, configured) {
         (OnDataLoss::Continue, OnDataLoss::Continue) => {
-            let remedy = "nothing, if two holders do no harm; otherwise run `ringlock plan on-data-loss wait`";
-            report.warn(CHECK, None, DATA_LOSS_WARNING, remedy);
+            report.warn(CHECK, None, DATA_LOSS_WARNING, CONTINUE_REMEDY);
         }
         (OnDataLoss::Continue, OnDataLoss::Wait) => {
             let detail = format!(

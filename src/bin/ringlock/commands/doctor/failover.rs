@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use ringlock::node::redis::inspect::Server;
 use ringlock::proto::membership::identity::{names_redis_cluster, names_sentinels};
+use ringlock::proto::membership::loss_waits::waits_after_loss;
 
+use super::data_loss;
 use crate::checklist::Report;
 use crate::cluster::{ClusterSnapshot, Inspection, ServerReport};
 
@@ -54,6 +56,13 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
     let (members, exposed) = (names.len(), unprotected.len());
     if can_fail_over == 0 {
         report.ok(CHECK, None, "no node is known to have replicas");
+    } else if snapshot
+        .view
+        .as_ref()
+        .is_some_and(|it| !waits_after_loss(it))
+    {
+        let detail = "with on_data_loss = \"continue\", any failover can give a key two holders and decreasing fencing tokens";
+        report.warn(CHECK, None, detail, data_loss::CONTINUE_REMEDY);
     } else if exposed == 0 {
         let detail = format!(
             "a primary that is cut off stops writing after {MAX_LAG}, which must be below the failover delay; one that resumes after a freeze may still grant locks for a second"
@@ -66,29 +75,32 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         );
         report.ok(CHECK, None, detail);
     } else {
-        // The nodes on one Redis Cluster primary fail over together.
-        let reports = snapshot
-            .server_reports
-            .iter()
-            .filter(|it| names.contains(&it.name));
-        let servers: Vec<_> = reports.filter_map(ServerReport::resolved_address).collect();
-        let sharing = servers
-            .iter()
-            .map(|own| servers.iter().filter(|it| *it == own).count());
-        let limit = match members.div_ceil(sharing.max().unwrap_or(1)) {
-            ..=2 => {
-                "one failover can give a key two holders if the old primary keeps running".into()
-            }
-            _ => format!(
-                "one node's failover is safe, but a key can get two holders if {} nodes have an old primary that still runs",
-                members.div_ceil(2)
-            ),
-        };
+        let limit = describe_limit(snapshot, &names);
         let detail = format!(
             "{exposed} of {members} nodes can fail over while the old primary keeps granting locks ({}): {limit}; ringlock stops such a server only if it is reachable and behind sentinels that all know of the failover",
             unprotected.join("; ")
         );
         report.warn(CHECK, None, detail, REMEDY);
+    }
+}
+
+/// Says how many failovers among the nodes `names` can give a key two holders.
+fn describe_limit(snapshot: &ClusterSnapshot<'_>, names: &[String]) -> String {
+    // The nodes on one Redis Cluster primary fail over together.
+    let reports = snapshot
+        .server_reports
+        .iter()
+        .filter(|it| names.contains(&it.name));
+    let servers: Vec<_> = reports.filter_map(ServerReport::resolved_address).collect();
+    let sharing = servers
+        .iter()
+        .map(|own| servers.iter().filter(|it| *it == own).count());
+    match names.len().div_ceil(sharing.max().unwrap_or(1)) {
+        ..=2 => "one failover can give a key two holders if the old primary keeps running".into(),
+        _ => format!(
+            "one node's failover is safe, but a key can get two holders if {} nodes have an old primary that still runs",
+            names.len().div_ceil(2)
+        ),
     }
 }
 

@@ -44,6 +44,11 @@ pub(super) fn check(given: &[String], config: &Config, view: &View, report: &mut
 /// Fails a process that has the cluster's key prefix only by adopting it. `own` is the configured
 /// prefix.
 pub(super) fn check_key_prefix(own: &str, config: &Config, view: &View, report: &mut Report) {
+    if view.topology().key_prefix().is_none() {
+        let detail = "an earlier version has left the view without a key_prefix, so processes can neither adopt nor check it: those with different prefixes do not exclude each other";
+        let remedy = "configure the same key_prefix in every process; a process with only URLs uses the default";
+        return report.warn("key prefix", None, detail, remedy);
+    }
     let is_default = own == RouterConfig::default().key_prefix;
     let adopted = view.topology().decoded_key_prefix();
     if is_default && adopted.is_some_and(|it| it != own) && config.router.init != Init::Never {
