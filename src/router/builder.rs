@@ -21,6 +21,7 @@ use crate::lease::leases::{Defaults, Leases};
 use crate::node::{MemoryNode, Node};
 use crate::proto::lease::Ttl;
 use crate::proto::membership::topology::Override;
+use crate::proto::membership::view::View;
 use crate::router::Router;
 
 /// A builder for configuring and connecting a [`Router`].
@@ -31,14 +32,14 @@ pub struct RouterBuilder {
     /// Nodes that the caller provides, by name.
     given: Vec<(String, Arc<dyn Node>)>,
     listener: Listener,
+    remembered: Option<View>,
 }
 
 impl From<Config> for RouterBuilder {
     fn from(config: Config) -> Self {
         Self {
             config,
-            given: Vec::new(),
-            listener: Listener::default(),
+            ..Self::default()
         }
     }
 }
@@ -178,6 +179,13 @@ impl RouterBuilder {
         self
     }
 
+    /// Supplies a view that the caller has read from these servers, in case they have lost it since.
+    #[doc(hidden)]
+    pub fn remembering(mut self, view: Option<View>) -> Self {
+        self.remembered = view;
+        self
+    }
+
     /// Connects to the cluster; see [`Router::connect`].
     ///
     /// # Errors
@@ -190,6 +198,7 @@ impl RouterBuilder {
             config,
             given,
             listener,
+            remembered,
         } = self;
         let names = config.nodes.iter().map(|node| node.name.as_str());
         if let Some(name) = first_duplicate(names) {
@@ -217,7 +226,7 @@ impl RouterBuilder {
             listener,
             has_adopted_prefix: false,
             retired_seeds: 0,
-            remembered: None,
+            remembered,
             is_for_force: config.is_for_force,
         };
         establish(&config, options, Arc::new(registry)).await

@@ -480,3 +480,16 @@ fn an_unrecorded_move_is_reported_and_its_old_address_is_not_reused() {
         "{run:?}"
     );
 }
+
+#[test]
+fn readmit_remembers_the_view_if_every_server_loses_it() {
+    let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"3s\"\nview_lease = \"300ms\"");
+    let epoch = |testbed: &Testbed| testbed.run(&["status", "--json"]).json()["epoch"].as_u64();
+    let first = epoch(&testbed);
+    testbed.servers[0].restart();
+    let mut readmit = testbed.command(&["readmit", "--wait"]).spawn().unwrap();
+    until("a is excluded", || epoch(&testbed) > first);
+    testbed.servers.iter().for_each(RedisServer::flush);
+    assert!(readmit.wait().unwrap().success());
+    assert!(epoch(&testbed).unwrap() >= first.unwrap() + 16);
+}

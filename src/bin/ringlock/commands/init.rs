@@ -95,7 +95,7 @@ pub(crate) async fn run(
         return Ok(ExitCode::SUCCESS);
     }
     config.router.init = if options.now { Init::Now } else { Init::Wait };
-    let view = connect(config, output).await?.view();
+    let view = connect(config, None, output).await?.view();
     // A router also connects to a cluster that it cannot bootstrap yet.
     let is_unchanged = before.view.is_some_and(|before| before.id() == view.id());
     if is_unchanged && working_view(&cluster.snapshot().await?).is_none() {
@@ -132,16 +132,23 @@ pub(crate) fn report_initialized(view: &View, output: Output) -> Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-/// Connects, and shows the progress of the bootstrap that this may need.
-pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router, Failure> {
+/// Connects, and shows the progress of the bootstrap that this may need. `remembered` is a view
+/// that the command has read earlier.
+pub(crate) async fn connect(
+    mut config: Config,
+    remembered: Option<View>,
+    output: Output,
+) -> Result<Router, Failure> {
     let mut interrupts = Interrupts::listen()?;
     connect_fail_fast(&mut config);
     let reporter = Mutex::new(ProgressReporter::new(output));
-    let builder = RouterBuilder::from(config).on_progress(move |progress| {
-        if let Ok(mut reporter) = reporter.lock() {
-            report(&mut reporter, progress);
-        }
-    });
+    let builder = RouterBuilder::from(config)
+        .remembering(remembered)
+        .on_progress(move |progress| {
+            if let Ok(mut reporter) = reporter.lock() {
+                report(&mut reporter, progress);
+            }
+        });
     tokio::select! {
         router = builder.connect() => Ok(router?),
         exit = interrupts.recv() => {

@@ -4,6 +4,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use ringlock::proto::membership::missed_change::latest_known;
+use ringlock::proto::membership::view::View;
 use ringlock::rebalancer::{Obstacle, Progress, RebalanceError};
 use ringlock::{Config, Init, Router};
 use serde::Serialize;
@@ -78,7 +80,7 @@ pub(crate) async fn run(
     if options.wait {
         config.router.init = init_policy::resolve(config.router.init, false)?;
         wait_until_writable(options, &config, output).await?;
-        bootstrap_if_lost(&config, is_file, output).await?;
+        bootstrap_if_lost(&config, is_file, None, output).await?;
     }
     let mut reported = poll(options, &config).await?;
     if options.wait && !reported.out.is_empty() {
@@ -86,8 +88,8 @@ pub(crate) async fn run(
         reported = tokio::select! {
             waited = wait(options, &config, output, reported) => waited?,
             // For example, the last of several servers has returned empty.
-            () = loses_majority(&config), if config.router.init != Init::Never => {
-                bootstrap_if_lost(&config, is_file, output).await?;
+            last_view = loses_majority(&config), if config.router.init != Init::Never => {
+                bootstrap_if_lost(&config, is_file, last_view, output).await?;
                 wait(options, &config, output, poll(options, &config).await?).await?
             }
         };
@@ -133,19 +135,21 @@ async fn wait_until_writable(
     Ok(())
 }
 
-/// Completes when the cluster needs a bootstrap and all its members reply.
-async fn loses_majority(config: &Config) {
+/// Completes when the cluster needs a bootstrap and all its members reply. Returns the last view that
+/// was served until then.
+async fn loses_majority(config: &Config) -> Option<View> {
+    let mut last_view = None;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
         // The readmission that runs meanwhile reports any error.
         if let Ok(cluster) = Cluster::new(config)
-            && cluster
-                .snapshot()
-                .await
-                .is_ok_and(|it| needs_bootstrap(&it))
+            && let Ok(snapshot) = cluster.snapshot().await
         {
-            return;
+            last_view = latest_known(snapshot.view.clone(), snapshot.view.is_some(), last_view);
+            if needs_bootstrap(&snapshot) {
+                return last_view;
+            }
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -154,7 +158,12 @@ fn needs_bootstrap(snapshot: &ClusterSnapshot<'_>) -> bool {
 }
 
 /// Bootstraps the cluster if too few nodes have kept their data for a vote.
-async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Result<(), Failure> {
+async fn bootstrap_if_lost(
+    config: &Config,
+    is_file: bool,
+    last_view: Option<View>,
+    output: Output,
+) -> Result<(), Failure> {
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
     if !needs_bootstrap(&snapshot) {
@@ -165,12 +174,14 @@ async fn bootstrap_if_lost(config: &Config, is_file: bool, output: Output) -> Re
         return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
     }
     let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
-    if !is_file && !seen.any(Inspection::has_document) {
+    if !is_file && last_view.is_none() && !seen.any(Inspection::has_document) {
         // D12: the URLs may name only some of the nodes.
         let message = "no view is known, so no node can be readmitted";
         return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
     }
-    init::connect(config.clone(), output).await.map(drop)
+    init::connect(config.clone(), last_view, output)
+        .await
+        .map(drop)
 }
 
 /// Lists the nodes that are not serving or are still settling.
