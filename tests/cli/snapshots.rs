@@ -493,3 +493,18 @@ fn readmit_remembers_the_view_if_every_server_loses_it() {
     assert!(readmit.wait().unwrap().success());
     assert!(epoch(&testbed).unwrap() >= first.unwrap() + 16);
 }
+
+#[test]
+fn a_node_that_loses_only_its_view_id_is_readmitted() {
+    for (nodes, lost) in [(1, 1), (3, 1), (3, 2)] {
+        let testbed = Testbed::short(nodes, nodes, 1);
+        let before = testbed.both(&["status"], 0).1["epoch"].as_u64();
+        for server in &testbed.servers[..lost] {
+            redis::Cmd::del("ringlock!id")
+                .exec(&mut server.client())
+                .unwrap();
+        }
+        succeed(&testbed, "ringlock readmit --wait");
+        assert!(testbed.both(&["status"], 0).1["epoch"].as_u64() > before);
+    }
+}

@@ -178,6 +178,26 @@ async fn a_slot_between_two_servers() {
     drop(granted(&router, &keys[0]).await);
 }
 
+/// Follows the guide's procedure for a migration that stops partway.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_canceled_migration_is_repaired_as_a_data_loss() {
+    let cluster = RedisCluster::start(Edition::System);
+    let tags = tags(&cluster);
+    let holder = builder(&cluster, &tags).connect().await.unwrap();
+    let rival = builder(&cluster, &tags).connect().await.unwrap();
+    let key = keys_of(&holder, "", &tags[0]).next().unwrap();
+    let first = holder.acquire(&key).await.unwrap();
+    let prefix = format!("{{{}}}ringlock", tags[0]);
+    let moved = [format!("{prefix}:{key}"), format!("{prefix}!c")];
+    cluster.cancel_migration(&tags[0], 1, &moved, |source| {
+        redis::Cmd::del(format!("{prefix}!id"))
+            .exec(&mut source.client())
+            .unwrap();
+    });
+    let second = granted(&rival, &key).await;
+    assert!(first.remaining().is_zero() && second.fence() > first.fence());
+}
+
 /// A script derives the names of permits, which must be of the node's slot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn permits_of_a_slot_that_migrates() {

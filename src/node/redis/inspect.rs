@@ -134,15 +134,20 @@ impl Inspector<'_> {
         let (id, member) = (self.server.state("id"), self.server.state("m"));
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"GET", &id]);
-            command(out, &[b"HMGET", &member, b"nonce", b"inc", b"doc"]);
+            command(
+                out,
+                &[b"HMGET", &member, b"nonce", b"inc", b"doc", b"epoch"],
+            );
         };
         let answers = self.ask(write, 2).await?;
         let read = || {
             let mut values = Replies::new(&answers);
             let serving = text(&mut values)?;
-            values.list(3)?;
+            values.list(4)?;
             let (nonce, stamped) = (text(&mut values)?, text(&mut values)?);
-            let document = text(&mut values)?;
+            let (document, epoch) = (text(&mut values)?, text(&mut values)?);
+            // O8: an epoch without its view voids the stamp.
+            let stamped = stamped.filter(|_| serving.is_some() || epoch.is_none());
             let status = NodeStatus {
                 serving: serving.map(|id| id.parse()).transpose().ok()?,
                 nonce,

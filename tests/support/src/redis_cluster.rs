@@ -180,29 +180,55 @@ impl RedisCluster {
     /// Migrates the tag's slot to another primary. Calls `between` after the keys have moved and
     /// before the slot is reassigned.
     pub fn migrate(&self, tag: &str, to: usize, between: impl FnOnce()) {
-        let slot = self.slot(tag).to_string();
-        let from = self.owner(tag).expect("a server has the slot");
-        let id = |index| ask::<String>(self.server(index), &["MYID"]);
-        let (source, target) = (id(from), id(to));
-        ask::<()>(self.server(to), &["SETSLOT", &slot, "IMPORTING", &source]);
-        ask::<()>(self.server(from), &["SETSLOT", &slot, "MIGRATING", &target]);
-        let port = self.servers[to].1.to_string();
+        let (slot, from) = self.begin_migration(tag, to);
+        let target: String = ask(self.server(to), &["MYID"]);
         loop {
             let names: Vec<String> = ask(self.server(from), &["GETKEYSINSLOT", &slot, "100"]);
             if names.is_empty() {
                 break;
             }
-            let mut migrate = cmd("MIGRATE");
-            migrate.arg(&["127.0.0.1", &port, "", "0", "5000", "KEYS"]);
-            migrate.arg(names);
-            migrate
-                .exec(&mut self.server(from).client())
-                .expect("MIGRATE");
+            self.move_keys(from, to, &names);
         }
         between();
         for index in [to, from] {
             ask::<()>(self.server(index), &["SETSLOT", &slot, "NODE", &target]);
         }
+    }
+
+    /// Begins to migrate the tag's slot, moves only the keys `names`, and cancels the migration after
+    /// calling `before_cancel` with the source.
+    pub fn cancel_migration(
+        &self,
+        tag: &str,
+        to: usize,
+        names: &[String],
+        before_cancel: impl FnOnce(&RedisServer),
+    ) {
+        let (slot, from) = self.begin_migration(tag, to);
+        self.move_keys(from, to, names);
+        before_cancel(self.server(from));
+        for index in [to, from] {
+            ask::<()>(self.server(index), &["SETSLOT", &slot, "STABLE"]);
+        }
+    }
+
+    /// Returns the tag's slot and its current owner.
+    fn begin_migration(&self, tag: &str, to: usize) -> (String, usize) {
+        let slot = self.slot(tag).to_string();
+        let from = self.owner(tag).expect("a server has the slot");
+        let id = |index| ask::<String>(self.server(index), &["MYID"]);
+        ask::<()>(self.server(to), &["SETSLOT", &slot, "IMPORTING", &id(from)]);
+        ask::<()>(self.server(from), &["SETSLOT", &slot, "MIGRATING", &id(to)]);
+        (slot, from)
+    }
+
+    fn move_keys(&self, from: usize, to: usize, names: &[String]) {
+        let port = self.servers[to].1.to_string();
+        cmd("MIGRATE")
+            .arg(&["127.0.0.1", &port, "", "0", "5000", "KEYS"])
+            .arg(names)
+            .exec(&mut self.server(from).client())
+            .expect("MIGRATE");
     }
 
     fn settles(&self, what: &str, is_settled: impl Fn(&RedisServer) -> bool) {

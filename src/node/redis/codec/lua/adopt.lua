@@ -6,8 +6,11 @@
 -- Replies {mark, answer}: 1 (done, or as new a view is served already); where
 -- refused, as STATUS does.
 local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'since')
+local serving = redis.call('GET', KEYS[1])
+-- An epoch without its view shows that some keys were lost, which voids the stamp (O8).
+if member[3] and not serving then member[2] = false end
 if member[1] ~= ARGV[4] or member[2] ~= ARGV[5] then
-  return { ARGV[#ARGV], { redis.call('GET', KEYS[1]) or '', member[1] or '', member[2] or '' } }
+  return { ARGV[#ARGV], { serving or '', member[1] or '', member[2] or '' } }
 end
 if tonumber(member[3] or -1) < tonumber(ARGV[1]) then
   -- `epoch` is there from ADOPT to QUARANTINE.
