@@ -2,6 +2,9 @@
 
 use std::io::BufRead;
 
+use ringlock::proto::membership::identity::stored_view;
+use ringlock::proto::membership::view::View;
+
 use crate::membership::SHORT;
 use crate::testbed::{Job, TOKEN, Testbed, until};
 
@@ -78,4 +81,24 @@ fn a_prefix_too_long_for_the_view_must_be_configured() {
     let run = testbed.run(&["locks", "--nodes", &testbed.urls()[0]]);
     assert_eq!(run.code, 3, "{run:?}");
     assert!(run.stderr.contains("set key_prefix in a file"), "{run:?}");
+}
+
+#[test]
+fn doctor_warns_of_a_view_without_a_key_prefix() {
+    let testbed = Testbed::short(1, 1, 1);
+    let mut client = testbed.servers[0].client();
+    let document: String = redis::Cmd::hget("ringlock!m", "doc")
+        .query(&mut client)
+        .unwrap();
+    let view = stored_view(&document).unwrap();
+    let mut topology = view.topology().clone();
+    topology.cluster = "c0ffee".into();
+    let view = View::stable(view.id().epoch, topology, &view.nonces()).unwrap();
+    redis::pipe()
+        .set("ringlock!id", view.id().to_string())
+        .hset("ringlock!m", "doc", &**view.document())
+        .exec(&mut client)
+        .unwrap();
+    let (text, _) = testbed.both(&["doctor"], 0);
+    assert!(text.contains("without a key_prefix"), "{text}");
 }

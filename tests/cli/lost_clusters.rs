@@ -132,3 +132,31 @@ fn readmit_bootstraps_when_the_last_server_returns_during_its_wait() {
     assert!(run.status.success(), "{run:?}");
     succeed(&testbed, "ringlock exec k -n -- true");
 }
+
+#[test]
+fn readmit_remembers_the_view_if_every_server_loses_it() {
+    let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"3s\"\nview_lease = \"300ms\"");
+    let epoch = |testbed: &Testbed| testbed.run(&["status", "--json"]).json()["epoch"].as_u64();
+    let first = epoch(&testbed);
+    testbed.servers[0].restart();
+    let mut readmit = testbed.command(&["readmit", "--wait"]).spawn().unwrap();
+    until("a is excluded", || epoch(&testbed) > first);
+    testbed.servers.iter().for_each(RedisServer::flush);
+    assert!(readmit.wait().unwrap().success());
+    assert!(epoch(&testbed).unwrap() >= first.unwrap() + 16);
+}
+
+#[test]
+fn a_node_that_loses_only_its_view_id_is_readmitted() {
+    for (nodes, lost) in [(1, 1), (3, 1), (3, 2)] {
+        let testbed = Testbed::short(nodes, nodes, 1);
+        let before = testbed.both(&["status"], 0).1["epoch"].as_u64();
+        for server in &testbed.servers[..lost] {
+            redis::Cmd::del("ringlock!id")
+                .exec(&mut server.client())
+                .unwrap();
+        }
+        succeed(&testbed, "ringlock readmit --wait");
+        assert!(testbed.both(&["status"], 0).1["epoch"].as_u64() > before);
+    }
+}

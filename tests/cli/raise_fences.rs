@@ -33,6 +33,7 @@ fn epoch(testbed: &Testbed) -> u32 {
 #[test]
 fn fences_that_went_down_in_a_total_data_loss_are_raised() {
     let mut testbed = Testbed::short(3, 3, 1);
+    testbed.remove_init_now();
     let run = testbed.run(&["raise-fences", &in_epoch(epoch(&testbed) + 48)]);
     assert_eq!(run.code, 0, "{run:?}");
     let stored = fence(&testbed);

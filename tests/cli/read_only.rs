@@ -261,6 +261,7 @@ fn commands_that_list_things_have_every_form_of_output() {
     let testbed = Testbed::new(3, 3);
     testbed.init();
     testbed.set(0, "one", TOKEN, 60_000);
+    testbed.remove_init_now();
     // Three replicas on one machine are a warning.
     for (command, names) in [
         (&["status"][..], "a\nb\nc\n"),
@@ -312,6 +313,9 @@ fn doctor_finds_nothing_in_a_healthy_cluster() {
         "no node is serving yet: {human}"
     );
     testbed.init();
+    let (human, json) = testbed.both(&["doctor"], 0);
+    assert_eq!(found(&json, "warn"), [("data loss", None)], "{human}");
+    testbed.remove_init_now();
     let (human, json) = testbed.both(&["doctor"], 0);
     assert_eq!(json["verdict"], "ok", "{human}");
     let summary = human.trim_end().lines().last().unwrap();

@@ -1,7 +1,5 @@
 //! Servers that come back with an outdated state, and files with outdated addresses.
 
-use ringlock::proto::membership::identity::stored_view;
-use ringlock::proto::membership::view::View;
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::shim::{self, Shim};
@@ -440,26 +438,6 @@ fn a_bootstrap_from_a_snapshot_warns_of_a_slow_clock() {
 }
 
 #[test]
-fn doctor_warns_of_a_view_without_a_key_prefix() {
-    let testbed = Testbed::short(1, 1, 1);
-    let mut client = testbed.servers[0].client();
-    let document: String = redis::Cmd::hget("ringlock!m", "doc")
-        .query(&mut client)
-        .unwrap();
-    let view = stored_view(&document).unwrap();
-    let mut topology = view.topology().clone();
-    topology.cluster = "c0ffee".into();
-    let view = View::stable(view.id().epoch, topology, &view.nonces()).unwrap();
-    redis::pipe()
-        .set("ringlock!id", view.id().to_string())
-        .hset("ringlock!m", "doc", &**view.document())
-        .exec(&mut client)
-        .unwrap();
-    let (text, _) = testbed.both(&["doctor"], 0);
-    assert!(text.contains("without a key_prefix"), "{text}");
-}
-
-#[test]
 fn an_unrecorded_move_is_reported_and_its_old_address_is_not_reused() {
     let testbed = Testbed::from_servers(vec![RedisServer::start(), RedisServer::start()], 1);
     let target = Target::new(testbed.servers[0].socket());
@@ -479,32 +457,4 @@ fn an_unrecorded_move_is_reported_and_its_old_address_is_not_reused() {
         run.code == 3 && run.stderr.contains("record its move"),
         "{run:?}"
     );
-}
-
-#[test]
-fn readmit_remembers_the_view_if_every_server_loses_it() {
-    let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"3s\"\nview_lease = \"300ms\"");
-    let epoch = |testbed: &Testbed| testbed.run(&["status", "--json"]).json()["epoch"].as_u64();
-    let first = epoch(&testbed);
-    testbed.servers[0].restart();
-    let mut readmit = testbed.command(&["readmit", "--wait"]).spawn().unwrap();
-    until("a is excluded", || epoch(&testbed) > first);
-    testbed.servers.iter().for_each(RedisServer::flush);
-    assert!(readmit.wait().unwrap().success());
-    assert!(epoch(&testbed).unwrap() >= first.unwrap() + 16);
-}
-
-#[test]
-fn a_node_that_loses_only_its_view_id_is_readmitted() {
-    for (nodes, lost) in [(1, 1), (3, 1), (3, 2)] {
-        let testbed = Testbed::short(nodes, nodes, 1);
-        let before = testbed.both(&["status"], 0).1["epoch"].as_u64();
-        for server in &testbed.servers[..lost] {
-            redis::Cmd::del("ringlock!id")
-                .exec(&mut server.client())
-                .unwrap();
-        }
-        succeed(&testbed, "ringlock readmit --wait");
-        assert!(testbed.both(&["status"], 0).1["epoch"].as_u64() > before);
-    }
 }

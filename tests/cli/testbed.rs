@@ -90,6 +90,12 @@ impl Testbed {
         std::fs::write(self.file(), text).unwrap();
     }
 
+    /// Removes `init = "now"` from the file, as an operator does after the first start.
+    pub(crate) fn remove_init_now(&self) {
+        let text = std::fs::read_to_string(self.file()).unwrap();
+        std::fs::write(self.file(), text.replace("init = \"now\"\n", "")).unwrap();
+    }
+
     pub(crate) fn urls(&self) -> Vec<String> {
         self.servers.iter().map(RedisServer::url).collect()
     }

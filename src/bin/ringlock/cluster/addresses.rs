@@ -40,7 +40,7 @@ impl ClusterSnapshot<'_> {
         }
         let [name, address] = [name, address].map(|text| printable(text.as_bytes()));
         Some(format!(
-            "no configured server serves a view, but node {name} does at {address}, and routers use that address: correct the url"
+            "no configured server serves a view, but node {name} does at {address}: correct the url"
         ))
     }
 

@@ -1,6 +1,7 @@
 //! The checks of evictions, and of what the cluster does after a data loss.
 
 use ringlock::node::redis::inspect::{EVICTION_CHOICES, Facts};
+use ringlock::proto::membership::identity::names_redis_cluster;
 use ringlock::{Config, Init, OnDataLoss};
 
 use crate::checklist::Report;
@@ -38,8 +39,21 @@ pub(super) fn check(
             let remedy = "remove on_data_loss here, or run `ringlock plan on-data-loss continue`";
             report.fail(CHECK, None, detail, remedy);
         }
+        (OnDataLoss::Wait, _) if config.router.init == Init::Now && snapshot.view.is_some() => {
+            let detail = "init = \"now\" is still set: if the servers lose their data, this process recreates the cluster at once, and a key can have two holders";
+            report.warn(CHECK, None, detail, "remove that setting");
+        }
         (OnDataLoss::Wait, _) => {
-            let detail = "on_data_loss = \"wait\": a server that may have lost locks waits until they have expired";
+            let mut detail = String::from(
+                "on_data_loss = \"wait\": a server that may have lost locks waits until they have expired",
+            );
+            if snapshot
+                .server_reports
+                .iter()
+                .any(|it| names_redis_cluster(&it.node.server.address()))
+            {
+                detail += "; an unfinished slot migration can lose locks unnoticed, so drain a node before its slot moves";
+            }
             report.ok(CHECK, None, detail);
         }
     }
