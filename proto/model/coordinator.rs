@@ -19,6 +19,7 @@ use ringlock_proto::node::message::{
 use crate::cluster::{home, home_of, member, name};
 use crate::cow::Shared;
 use crate::faults;
+use crate::missed_changes::view_of_retired_node;
 use crate::mutations;
 use crate::properties::{Claim, Seen};
 use crate::scenario::{Aim, Mutant, at};
@@ -112,6 +113,7 @@ fn transition(
 ) -> Transition {
     let goal = match model.scenario.coordinators[who][aim] {
         Aim::Keep => Goal::Keep,
+        Aim::KeepRetired => return Transition::new(Goal::Keep, Arc::new(view_of_retired_node())),
         Aim::Abort | Aim::Outdate => Goal::Abort,
         Aim::Reach(from, to) => Goal::Reach {
             from: from.topology(),

@@ -85,6 +85,8 @@ pub(crate) fn would_adopt(
     is_older && (is_listed || scenario.is(Mutant::NonceUnchecked))
 }
 
+pub(crate) const RETIRED_NONCE: &str = "nonce-retired";
+
 /// A member of the first views, whose counter other keys have raised.
 pub(crate) fn first(scenario: &Scenario, views: &[&View], home: usize, count: u64) -> LockTable {
     let mut table = LockTable::new("run-1");
@@ -113,9 +115,8 @@ pub(crate) fn first(scenario: &Scenario, views: &[&View], home: usize, count: u6
 /// A server that was a member before `view`, and serves it without being listed.
 pub(crate) fn retired(view: &View) -> LockTable {
     let mut table = LockTable::new("run-1");
-    let nonce = "nonce-retired";
-    quarantine(&mut table, at(0), nonce);
-    let request = transition::adopt_under(view, &nonce.into());
+    quarantine(&mut table, at(0), RETIRED_NONCE);
+    let request = transition::adopt_under(view, &RETIRED_NONCE.into());
     assert_eq!(table.apply(at(0), &request), Reply::Done);
     table
 }

@@ -70,6 +70,33 @@ pub(crate) const LOST_DURING_CONNECT: Scenario = Scenario {
     ..STALE_FILE_ALONE
 };
 
+/// A retired server restarts with its data, and a coordinator still takes it for the only member.
+pub(crate) const OUTDATED_COORDINATOR: Scenario = Scenario {
+    name: "an outdated coordinator, a retired node",
+    joint: Some(Plan {
+        view_lease: 2,
+        ..ONE_NODE
+    }),
+    attempts: [0, 0],
+    horizon: 3,
+    losable: &[1],
+    coordinators: &[&[Aim::KeepRetired]],
+    ballots: &[0],
+    claims: &[Claim::OneCluster],
+    coverage: &[],
+    ..RETIRED_URL
+};
+
+/// Returns the view from before the second node was retired.
+pub(crate) fn view_of_retired_node() -> View {
+    let plan = Plan {
+        nodes: (1, 2),
+        ..ONE_NODE
+    };
+    let nonces = plan.nonces(&plan, |_| faults::RETIRED_NONCE.into());
+    View::stable(1, plan.topology(), &nonces).unwrap()
+}
+
 const THIRD_NODE: Plan = Plan {
     nodes: (2, 3),
     ..ONE_NODE
@@ -146,6 +173,7 @@ impl Explored {
 each_holds! {
     a_force_on_an_empty_node_breaks_no_claim: FORCED_WITHOUT_VIEW,
     a_loss_during_a_connect_breaks_no_claim: LOST_DURING_CONNECT,
+    an_outdated_coordinator_breaks_no_claim: OUTDATED_COORDINATOR,
     a_rejoining_server_breaks_no_claim: REJOINING,
     a_missed_change_breaks_no_claim: MISSED_CHANGE,
     a_force_after_a_missed_change_breaks_no_claim: FORCED_AFTER_MISSED_CHANGE,

@@ -198,7 +198,20 @@ pub(crate) fn quarantine(
         let own = expected_nonce.as_ref();
         *nonce = sealed::nonce(scenario, (view, to), own, Arc::clone(nonce));
     }
-    request
+    match request {
+        Request::Quarantine {
+            expected_nonce,
+            expected_view,
+            nonce,
+        } if scenario.is(Mutant::LaterViewOverwritten) => Request::QuarantineWithView {
+            expected_nonce,
+            expected_view,
+            nonce,
+            epoch: view.id().epoch,
+            document: Arc::clone(view.document()),
+        },
+        request => request,
+    }
 }
 
 /// Delivers a vote or quarantine request to a node.

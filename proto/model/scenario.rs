@@ -90,6 +90,8 @@ pub(crate) enum Change {
 pub(crate) enum Aim {
     /// Readmit nodes that lost their data.
     Keep,
+    /// Like `Keep`, but from a view whose only member has been retired since.
+    KeepRetired,
     /// Change from one topology to another.
     Reach(Plan, Plan),
     /// Roll back a transition.
@@ -505,6 +507,8 @@ pub(crate) enum Mutant {
     LeavingNodesIgnored,
     /// A connecting process forgets a view when the servers lose it.
     ViewForgotten,
+    /// A quarantine always carries the coordinator's view.
+    LaterViewOverwritten,
 }
 
 /// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a wait, even

@@ -164,13 +164,14 @@ impl Model for Explored {
         decided.extend(self.second.clone().filter(|_| scenario.joint.is_some()));
         let views: Vec<&View> = decided.iter().map(|view| &**view).collect();
         let table = |home: usize| {
-            let is_member = home < scenario.nodes || scenario.joint.is_some();
+            let is_member =
+                home < scenario.nodes || scenario.joint.is_some() && !scenario.has_retired;
             if is_member || scenario.is_prepared {
                 let views = if is_member { &views[..] } else { &[] };
                 let count = scenario.counts.get(home).copied().unwrap_or(0);
                 faults::first(scenario, views, home, count)
             } else if scenario.has_retired {
-                faults::retired(&self.first)
+                faults::retired(views.last().unwrap())
             } else {
                 LockTable::new("run-1")
             }
@@ -297,7 +298,7 @@ impl Explored {
         let aims = self.scenario.coordinators.iter().copied().flatten();
         let mut goals = aims.filter_map(|aim| match aim {
             Aim::Reach(_, to) => Some(to.topology()),
-            Aim::Keep | Aim::Abort | Aim::Outdate => None,
+            Aim::Keep | Aim::KeepRetired | Aim::Abort | Aim::Outdate => None,
         });
         view.next().is_none() && goals.next_back().as_ref() == Some(view.topology())
     }

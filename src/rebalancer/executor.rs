@@ -15,6 +15,7 @@ use crate::cluster::proposer::Vote;
 use crate::cluster::recheck::before_quarantine;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Error, NodeCause};
+use crate::proto::membership::cluster_name::origin;
 use crate::proto::membership::transition::{Action, Goal, Obstacle, Transition, WaitReason};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::Nonce;
@@ -117,17 +118,18 @@ impl<'a> Executor<'a> {
             if joining::verify_aliases(&view, &self.goal, &snapshot, registry).await? {
                 continue;
             }
-            if let Some(later) = before_quarantine(&view, &handles, &snapshot).await {
-                self.follow(later, &handles)?;
-                continue;
-            }
             driver::observe(&mut self.transition, &handles, &snapshot);
-            match self.check_stored_views(&view, &snapshot).await {
+            match self.prepare_quarantines(&view, &handles, &snapshot).await {
+                Ok(None) => {}
+                Ok(Some(later)) => {
+                    self.follow(later, &handles)?;
+                    continue;
+                }
                 // The node has failed since the poll.
                 Err(RebalanceError::Cluster(Error::Node(cause))) => {
                     self.transition.on_status(clock::now(), &cause.node, None);
                 }
-                checked => checked?,
+                Err(error) => return Err(error),
             }
             if self.is_overtaken() {
                 return Err(self.stopped().await);
@@ -164,16 +166,26 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Reads the views that a quarantine could overwrite (P10, T11).
-    async fn check_stored_views(
+    /// Stops former primaries (T9), and reads the views that a quarantine could overwrite (P10, T10,
+    /// T11). Returns a view that is later than `view`.
+    async fn prepare_quarantines(
         &mut self,
         view: &View,
+        handles: &[NodeHandle],
         snapshot: &ClusterSnapshot<'_>,
-    ) -> Result<(), RebalanceError> {
+    ) -> Result<Option<View>, RebalanceError> {
+        if let Some(later) = before_quarantine(view, handles, snapshot).await {
+            return Ok(Some(later));
+        }
         joining::check_stored_views(view, snapshot.answers().collect()).await?;
+        // A joining server may have been retired from an unrelated cluster.
+        let later = snapshot.later_stored_view(view).await?;
+        if let Some(later) = later.filter(|it| origin(it.cluster()) == origin(view.cluster())) {
+            return Ok(Some(later));
+        }
         let foreign = snapshot.foreign_views(view, None).await?;
         self.transition.set_foreign_views(foreign);
-        Ok(())
+        Ok(None)
     }
 
     /// Returns true if an abort is too late, because its joint phase has completed or another one

@@ -78,7 +78,7 @@ impl Testbed {
     #[track_caller]
     pub(crate) fn signal(&self, command: &[&str], what: &str, signal: Signal) -> Run {
         let running = self.begin(command, what);
-        kill_process(Pid::from_child(&running.child), signal).unwrap();
+        running.signal(signal);
         running.end()
     }
 
@@ -113,6 +113,10 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
     /// Waits for its end.
     pub(crate) fn end(mut self) -> Run {
         self.lines.read_to_string(&mut self.stderr).unwrap();

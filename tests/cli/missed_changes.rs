@@ -3,11 +3,12 @@
 use ringlock::{Config, Init, Router};
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
+use rustix::process::Signal;
 
 use crate::membership::SHORT;
 use crate::paused_router::PausedRouter;
 use crate::snapshots::{bootstrap_b, change, save, succeed};
-use crate::testbed::{Testbed, until};
+use crate::testbed::{TOKEN, Testbed, until};
 
 pub(crate) const FORCE: &str = "ringlock force --i-promise-they-never-return";
 
@@ -265,4 +266,22 @@ fn a_resumed_router_finds_its_renamed_cluster_on_a_configured_node() {
     bootstrap_b(&testbed);
     paused.resume_until("the key is granted", |error| error.is_none());
     assert_eq!(&*paused.router.route("k").unwrap().owner, "b");
+}
+
+#[test]
+fn an_apply_that_missed_a_change_leaves_the_view_on_a_retired_node() {
+    let mut testbed = Testbed::short(3, 1, 1);
+    let urls = testbed.urls();
+    let plan = testbed.plan(&["add", "c", "--url", &urls[2]]);
+    testbed.servers[2].kill();
+    let apply = testbed.begin(&["apply", &plan], "epoch");
+    apply.signal(Signal::STOP);
+    change(&testbed, &format!("replace a --by b --url {}", urls[1]));
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    apply.signal(Signal::CONT);
+    let run = apply.end();
+    assert_eq!(run.code, 5, "{run:?}");
+    testbed.set(1, "k", TOKEN, 60_000);
+    assert_eq!(testbed.shell("ringlock exec -n k -- true").code, 6);
 }

@@ -229,8 +229,12 @@ impl Transition {
                     .map(|it| it.skipped)
                     .unwrap_or_default();
                 let nonce = record.to_nonce(&fresh);
-                // T11: only the server's own view tells later processes about the conflict.
-                if self.foreign_views.has_conflict_on(name, &self.view) {
+                // T2, T11: only the server's own view tells later processes that it was retired, or
+                // about a conflict.
+                let has_later_view = status
+                    .serving
+                    .is_some_and(|it| it.epoch > self.view.id().epoch);
+                if has_later_view || self.foreign_views.has_conflict_on(name, &self.view) {
                     return quarantine(status, nonce);
                 }
                 quarantine_with_view(status, nonce, &self.view)
