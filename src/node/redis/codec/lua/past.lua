@@ -1,8 +1,8 @@
 -- PAST. KEYS: id, member. ARGV: incarnation, mark. Replies {mark, {highest epoch
 -- served, milliseconds in quarantine}}: 0 for no epoch; -1 where it is not
 -- quarantined, or it is not known since when.
-local member = redis.call('HMGET', KEYS[2], 'inc', 'epoch', 'past', 'since')
-local epoch = math.max(tonumber(member[2] or 0) or 0, tonumber(member[3] or 0) or 0)
+local member = redis.call('HMGET', KEYS[2], 'inc', 'epoch', 'past', 'since', 'served')
+local epoch = math.max(tonumber(member[2] or 0) or 0, tonumber(member[5] or member[3] or 0) or 0)
 local since = tonumber(member[4] or '')
 local span = -1
 -- `epoch` is there from ADOPT to QUARANTINE. A version that does not know

@@ -6,7 +6,7 @@
 -- then nothing, or for SEAL the ballot that must be the last one promised ('' for any), or
 -- the epoch and document of a view to store; mark. SEAL needs the stamp of that incarnation.
 -- Replies {mark, answer}: 1; or, where it is not as expected, as STATUS does.
-local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc', 'doc_epoch', 'promised')
+local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc', 'doc_epoch', 'promised', 'served')
 local nonce, serving = member[1] or '', redis.call('GET', KEYS[1]) or ''
 local is_late_seal = #ARGV == 7 and (member[2] ~= ARGV[4] or ARGV[6] ~= '' and member[8] ~= ARGV[6])
 if nonce ~= ARGV[1] or serving ~= ARGV[2] or is_late_seal then
@@ -18,7 +18,9 @@ if not since or serving ~= '' or member[3] or member[2] ~= ARGV[4] then
   local time = redis.call('TIME')
   since = string.format('%.0f', time[1] * 1000 + math.floor(time[2] / 1000))
 end
-local past = math.max(tonumber(member[3] or 0) or 0, tonumber(member[4] or 0) or 0)
+local served = math.max(tonumber(member[3] or 0) or 0, tonumber(member[9] or member[4] or 0) or 0)
+-- Earlier versions bootstrap above `past` alone, so it covers the given view too.
+local past = math.max(served, tonumber(member[4] or 0) or 0, #ARGV == 8 and tonumber(ARGV[6]) or 0)
 local doc, doc_epoch = member[6], member[3] or member[7] or '0'
 -- The document of a retired node does not list its nonce, and any given view replaces it.
 local is_retired = doc and member[3] and not string.find(doc, '"' .. nonce .. '"', 1, true)
@@ -30,4 +32,5 @@ redis.call('HSET', KEYS[2], 'nonce', ARGV[3], 'inc', ARGV[4], 'since', since)
 if ARGV[5] ~= '' then redis.call('HSET', KEYS[2], 'evicted', ARGV[5]) end
 if doc then redis.call('HSET', KEYS[2], 'doc', doc, 'doc_epoch', doc_epoch) end
 if past > 0 then redis.call('HSET', KEYS[2], 'past', string.format('%.0f', past)) end
+if served < past then redis.call('HSET', KEYS[2], 'served', string.format('%.0f', served)) end
 return { ARGV[#ARGV], 1 }
