@@ -5,6 +5,7 @@ use std::time::Duration;
 use console::style;
 use ringlock::node::redis::inspect::EVICTION_CHOICES;
 use ringlock::proto::escape::shell_quote;
+use ringlock::proto::membership::cluster_name::origin;
 use ringlock::proto::membership::identity::{identifies, identify, stored_view};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::evictions::has_evicted_since_stamp;
@@ -86,8 +87,9 @@ impl State {
 }
 
 impl ClusterSnapshot<'_> {
-    /// Returns true if the server is a member of another cluster, which may still grant locks: at
-    /// least half of that cluster's members are not known to serve this one.
+    /// Returns true if the server is a member of another cluster. A predecessor of this cluster
+    /// counts only if it may still grant locks: at least half of its members are not known to serve
+    /// this one.
     pub(crate) fn is_in_other_cluster(&self, seen: &Inspection<'_>) -> bool {
         let own = seen.serving().and(seen.document.as_deref());
         let Some((own, view)) = own
@@ -105,7 +107,7 @@ impl ClusterSnapshot<'_> {
         };
         own.cluster() != view.cluster()
             && identify(&own, &seen.status).is_some()
-            && !own.has_majority(has_moved)
+            && !(origin(own.cluster()) == origin(view.cluster()) && own.has_majority(has_moved))
     }
 
     /// Returns each node's state and optional explanation, in the order of the server reports.

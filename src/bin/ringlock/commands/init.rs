@@ -88,8 +88,9 @@ pub(crate) async fn run(
     if let Some(served) = served(&config, &before)? {
         output.report(&served, |served| {
             format!(
-                "the cluster is already initialized: view {} is active and matches the configuration",
-                served.view
+                "the cluster is already initialized: view {} is active on {}",
+                served.view,
+                served.nodes.join(", ")
             )
         })?;
         return Ok(ExitCode::SUCCESS);
