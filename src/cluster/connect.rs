@@ -7,6 +7,7 @@ use crate::clock;
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome, RETRY_DELAY};
 use crate::cluster::config_check;
 use crate::cluster::driver;
+use crate::cluster::names::names_in;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::recheck::restamp_delay;
@@ -153,7 +154,7 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
             };
         }
     };
-    let names = snapshot.names_in(&known);
+    let names = names_in(&known, &seeds, &snapshot);
     if !names.is_empty() {
         options.rename(&names);
         registry.rename(&names)?;

@@ -197,24 +197,6 @@ impl<'p> ClusterSnapshot<'p> {
         nodes.len() == self.handles.len() && nodes.iter().all(was_asked)
     }
 
-    /// Returns the nodes that `view` lists under a different name, identified by nonce, as pairs of
-    /// the configured name and the view's name.
-    pub(crate) fn names_in(&self, view: &View) -> Vec<(Arc<str>, String)> {
-        let strangers = self
-            .answers()
-            .filter(|(handle, _)| view.index_of(&handle.name).is_none());
-        let names = strangers.filter_map(|(handle, status)| {
-            let name = &view.member(identify(view, status)?).name;
-            let is_taken = self.handles.iter().any(|other| *other.name == *name);
-            (!is_taken).then(|| (Arc::clone(&handle.name), name.clone()))
-        });
-        let mut names: Vec<(Arc<str>, String)> = names.collect();
-        // Two addresses may lead to one server, or to a server and its copy.
-        names.sort_by(|a, b| a.1.cmp(&b.1));
-        names.dedup_by(|a, b| a.1 == b.1);
-        names
-    }
-
     /// Returns the ID of the newest view that any node serves.
     pub(crate) fn newest(&self) -> Option<ViewId> {
         let served = self.answers().filter_map(|(_, status)| status.served());

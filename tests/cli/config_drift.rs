@@ -172,3 +172,16 @@ fn a_job_with_only_a_url_lets_another_process_resume_a_durable_node() {
     succeed(&testbed, "ringlock exec k -n -- true");
     succeed(&testbed, &by_url);
 }
+
+#[test]
+fn a_renamed_node_is_recognized_while_it_is_down_or_empty() {
+    let mut testbed = Testbed::with_times(3, 3, 3, "on_mismatch = \"refuse\"");
+    let file = std::fs::read_to_string(testbed.file()).unwrap();
+    std::fs::write(testbed.file(), file.replace("\"a\"", "\"first\"")).unwrap();
+    for fault in [RedisServer::kill, RedisServer::spawn] {
+        fault(&mut testbed.servers[0]);
+        let (text, status) = testbed.both(&["status"], 4);
+        assert_eq!(status["nodes"].as_array().unwrap().len(), 3, "{text}");
+        succeed(&testbed, "ringlock exec k -- true");
+    }
+}

@@ -54,6 +54,14 @@ pub fn identify(view: &View, status: &NodeStatus) -> Option<NodeIndex> {
     members.find(|&node| identifies(view, node, status))
 }
 
+/// Returns the member of `view` at `address`, if there is exactly one.
+pub fn member_at(view: &View, address: &str) -> Option<NodeIndex> {
+    let mut members = view
+        .indices()
+        .filter(|&node| view.member(node).address == address);
+    members.next().filter(|_| members.next().is_none())
+}
+
 /// Returns the last view of a server that serves none. `document` is the server's answer to
 /// DOCUMENT. A retired server is no member of that view, and only refers to its cluster.
 ///

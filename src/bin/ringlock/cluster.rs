@@ -139,9 +139,6 @@ impl Cluster {
     /// stands in for that view until a served one is found.
     async fn inspect_from(&self, stored: Option<View>) -> Result<ClusterSnapshot<'_>, Failure> {
         let mut server_reports = inspect_all(&self.configured).await;
-        if let Some(stored) = &stored {
-            names::adopt_names_by_address(stored, &mut server_reports);
-        }
         for others in &self.others {
             let view = newest(&server_reports).or_else(|| stored.clone());
             view.iter()

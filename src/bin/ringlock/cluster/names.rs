@@ -2,41 +2,31 @@
 //! names, and a file written later may use different ones.
 
 use ringlock::Config;
+use ringlock::proto::membership::identity::member_at;
 use ringlock::proto::membership::shortfall::Shortfall;
 use ringlock::proto::membership::view::View;
 
 use super::{ClusterSnapshot, ServerReport, key_prefix};
 
-/// Renames each server to its name in the cluster, identifying it by its nonce.
+/// Renames each server to its name in the cluster, identifying it by its nonce, or else by its address.
 pub(super) fn adopt_cluster_names(view: &View, server_reports: &mut [ServerReport<'_>]) {
-    for report in server_reports {
-        let Some(nonce) = report
-            .seen
-            .as_ref()
-            .ok()
-            .and_then(|seen| seen.status.nonce.as_ref())
-        else {
-            continue;
-        };
-        let is_same = |name: &&str| {
-            view.index_of(name)
-                .is_some_and(|node| view.nonce(node) == nonce)
-        };
-        if view.index_of(&report.name).is_none()
-            && let Some(name) = view.members().map(|node| &*node.name).find(is_same)
-        {
-            report.name = name.into();
+    let is_stranger = |report: &&mut ServerReport<'_>| view.index_of(&report.name).is_none();
+    for report in server_reports.iter_mut().filter(is_stranger) {
+        let seen = report.seen.as_ref().ok();
+        let nonce = seen.and_then(|seen| seen.status.nonce.as_ref());
+        if let Some(node) = view.indices().find(|&node| Some(view.nonce(node)) == nonce) {
+            report.name.clone_from(&view.member(node).name);
         }
     }
-}
-
-/// Renames each server whose name is unknown to `view` to that of the member at its address.
-pub(super) fn adopt_names_by_address(view: &View, server_reports: &mut [ServerReport<'_>]) {
-    for report in server_reports {
-        if view.index_of(&report.name).is_none()
-            && let Some(member) = view.members().find(|it| report.matches_member(it))
+    let taken: Vec<_> = server_reports
+        .iter()
+        .filter_map(|it| view.index_of(&it.name))
+        .collect();
+    for report in server_reports.iter_mut().filter(is_stranger) {
+        if let Some(node) = member_at(view, &report.node.server.address())
+            && !taken.contains(&node)
         {
-            report.name.clone_from(&member.name);
+            report.name.clone_from(&view.member(node).name);
         }
     }
 }

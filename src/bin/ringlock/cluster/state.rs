@@ -324,7 +324,7 @@ fn quarantined(left: Option<Duration>) -> String {
         || waits.into(),
         |left| {
             format!(
-                "{waits} for about {}, if a router has run since its quarantine",
+                "{waits} for about {}, if a router has run since its quarantine and the other nodes could vote",
                 span(left)
             )
         },

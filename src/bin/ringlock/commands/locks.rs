@@ -13,7 +13,7 @@ use ringlock::node::redis::inspect::{Inspector, MAX_READERS, Scan};
 use ringlock::{Config, Key, NodeError, parse_duration};
 use serde::Serialize;
 
-use crate::cluster::{Cluster, ClusterSnapshot};
+use crate::cluster::{Cluster, ClusterSnapshot, State};
 use crate::key_text::KeyText;
 use crate::locks_view::{EntryCount, LockView, LocksView, Skipped};
 use crate::output::{Exit, Failure, Output, or_dash, printable, span};
@@ -116,6 +116,7 @@ pub(crate) async fn run(
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
     snapshot.remove_retired();
+    warn_of_lost_entries(&snapshot, output);
     let (keys, mut incomplete, mut skipped) = match &options.key {
         Some(key) => {
             let key = Key::new(key.as_bytes()).map_err(ringlock::Error::from)?;
@@ -157,6 +158,18 @@ pub(crate) async fn run(
         (true, true) => Exit::Incomplete.into(),
         (true, false) => ExitCode::SUCCESS,
     })
+}
+
+/// Warns of members that may have lost the entries of leases that are still valid.
+pub(crate) fn warn_of_lost_entries(snapshot: &ClusterSnapshot<'_>, output: Output) {
+    for (report, (state, _)) in snapshot.server_reports.iter().zip(snapshot.states()) {
+        if matches!(state, State::Absent | State::Quarantined) {
+            output.note(&format!(
+                "warning: node {} is not serving: after a data loss or failover there, a holder may still run although its lock is not shown or has been released",
+                printable(report.name.as_bytes())
+            ));
+        }
+    }
 }
 
 /// Returns the distinct keys; several readers can hold the same key.

@@ -190,9 +190,9 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
     let snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
     let Some(view) = &snapshot.view else {
-        let message = "no view is known, so no node can be readmitted";
+        let message = "no node serves a view";
         return Err(Failure::new(Exit::Failed, message)
-            .next("see the state of each node with `ringlock status`"));
+            .next("`ringlock status` shows the state of each node, and the command that recovers the cluster"));
     };
     if let Some(name) = options.nodes.iter().find(|name| !snapshot.is_member(name)) {
         return Err(RebalanceError::UnknownNode { name: name.clone() }.into());

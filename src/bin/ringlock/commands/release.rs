@@ -116,6 +116,7 @@ pub(crate) async fn run(
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
     snapshot.remove_retired();
+    locks::warn_of_lost_entries(&snapshot, output);
     let mut found = snapshot.find(std::slice::from_ref(&key)).await;
     let other_holders = retain_holder(&mut found.all, options.holder.as_deref());
     let entries = entries(&snapshot, &found.all);
