@@ -459,19 +459,24 @@ fn an_unrecorded_move_is_reported_and_its_old_address_is_not_reused() {
     );
 }
 
-/// Follows the guide's restore procedure.
+/// Follows the guide's restore procedure, for data from a serving and from a quarantined server.
 #[test]
-fn a_durable_server_without_its_view_id_counts_as_having_lost_its_data() {
+fn a_durable_server_without_its_stamp_counts_as_having_lost_its_data() {
     let server = RedisServer::start_with(&["--appendonly", "yes", "--appendfsync", "always"]);
     let mut testbed = Testbed::from_servers(vec![server], 1);
     let file = std::fs::read_to_string(testbed.file()).unwrap();
     std::fs::write(testbed.file(), file + "durable = true\n").unwrap();
     testbed.init();
-    redis::Cmd::del("ringlock!id")
-        .exec(&mut testbed.servers[0].client())
-        .unwrap();
-    testbed.servers[0].restart();
-    testbed.interrupt(&["init"], "waiting until all earlier locks");
-    let run = testbed.run(&["locks"]);
-    assert!(run.stderr.contains("a holder may still run"), "{run:?}");
+    for _ in 0..2 {
+        redis::pipe()
+            // The backup is older than any wait.
+            .hset("ringlock!m", "since", 1)
+            .hdel("ringlock!m", "inc")
+            .exec(&mut testbed.servers[0].client())
+            .unwrap();
+        testbed.servers[0].restart();
+        testbed.interrupt(&["init"], "waiting until all earlier locks");
+        let run = testbed.run(&["locks"]);
+        assert!(run.stderr.contains("a holder may still run"), "{run:?}");
+    }
 }
