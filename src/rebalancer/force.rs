@@ -156,7 +156,7 @@ impl Rebalancer {
     ///
     /// # Cancel safety
     /// The future may be dropped at any point, but the remaining nodes then grant nothing until
-    /// `force` is called again.
+    /// `force` is called again, or a process whose file lists exactly those nodes finishes it.
     pub async fn force(
         &self,
         abandoned: impl IntoIterator<Item = String>,
