@@ -21,6 +21,7 @@ pub(crate) mod reconciler;
 pub(crate) mod refresh;
 pub(crate) mod registry;
 mod restart;
+mod restart_task;
 pub(crate) mod snapshot;
 mod timing;
 mod tolerance;

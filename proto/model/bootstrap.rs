@@ -177,12 +177,22 @@ impl Explored {
             let served = reachable.filter_map(|home| faults::served(&world.nodes[home]));
             served.max().map(|id| self.library.find(id))
         };
-        let min_wait = Goal::wait_for(&plan.topology());
         let restart = |view: &View| {
             let configured: Vec<_> = plan.homes().map(|home| (name(home), "")).collect();
-            let is_refused = diverges(view, &configured) && !self.is_vouched_for(world, view);
-            self.restart_goal(world, view, min_wait)
-                .filter(|_| !is_refused && !self.awaits_configured_node(world, view, plan))
+            let may_be_snapshot = !self.is_vouched_for(world, view);
+            let is_refused = diverges(view, &configured) && may_be_snapshot;
+            let min_wait = if names_all_nodes || may_be_snapshot {
+                Goal::wait_for(&plan.topology())
+            } else {
+                Duration::ZERO
+            };
+            let (goal, members) = self
+                .restart_goal(world, view, min_wait)
+                .filter(|_| !is_refused && !self.awaits_configured_node(world, view, plan))?;
+            Some((
+                goal,
+                self.with_possible_members(world, (view, members), plan),
+            ))
         };
         if let Some(view) = newest(plan.homes()) {
             return restart(&view);

@@ -1,7 +1,11 @@
 //! Scenarios in which a member or a configuration file has missed a membership change.
 
+use std::ops::Range;
+
 use ringlock_proto::membership::bootstrap::Goal;
-use ringlock_proto::membership::missed_change::{may_have_joined, prefers_stored};
+use ringlock_proto::membership::missed_change::{
+    may_have_joined, may_have_lost_locks, prefers_stored,
+};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::NodeState;
 
@@ -87,6 +91,27 @@ pub(crate) const OUTDATED_COORDINATOR: Scenario = Scenario {
     ..RETIRED_URL
 };
 
+/// The retired server restarts empty, and that coordinator stores its view there. Later the member
+/// restarts empty too, and a process lists both servers.
+pub(crate) const OUTDATED_QUARANTINE: Scenario = Scenario {
+    name: "an old quarantine under an outdated view",
+    attempts: [1, 1],
+    horizon: 2,
+    prompt: &[0, 1],
+    is_eager: true,
+    is_vote_brief: true,
+    loss: Some(Loss::Wipe),
+    losses: 2,
+    losable: &[0, 1],
+    sources: &[Source::Urls(Plan {
+        nodes: (0, 2),
+        ..ONE_NODE
+    })],
+    claims: &[Claim::Exclusion],
+    coverage: &[Seen::Granted, Seen::TakenOver, Seen::Moved],
+    ..OUTDATED_COORDINATOR
+};
+
 /// Returns the view from before the second node was retired.
 pub(crate) fn view_of_retired_node() -> View {
     let plan = Plan {
@@ -137,6 +162,28 @@ impl Explored {
         must_wait && !self.scenario.is(Mutant::UnreachableNodesIgnored)
     }
 
+    /// Adds to `members`, the servers of `view`, the nodes of `plan` that its bootstrap must wait for.
+    pub(crate) fn with_possible_members(
+        &self,
+        world: &World,
+        (view, members): (&View, Range<usize>),
+        plan: Plan,
+    ) -> Range<usize> {
+        if self.scenario.is(Mutant::OnlyMembersAwaited) {
+            return members;
+        }
+        let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
+        let status = |name: &str| statuses.get(home_of(name));
+        // The model has one address for each server.
+        let added = plan.homes().filter(|&home| {
+            may_have_joined(view, (name(home), ""), status)
+                && may_have_lost_locks(&statuses[home], &[])
+        });
+        added.fold(members, |all, home| {
+            all.start.min(home)..all.end.max(home + 1)
+        })
+    }
+
     /// Returns the goal of a `force` that continues with the nodes of `plan`, and knows only what
     /// they report. It abandons the other members of the first view. `None` if it is refused.
     pub(crate) fn forced_goal(&self, world: &World, plan: Plan) -> Option<Goal> {
@@ -174,6 +221,8 @@ each_holds! {
     a_force_on_an_empty_node_breaks_no_claim: FORCED_WITHOUT_VIEW,
     a_loss_during_a_connect_breaks_no_claim: LOST_DURING_CONNECT,
     an_outdated_coordinator_breaks_no_claim: OUTDATED_COORDINATOR,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
+    an_outdated_quarantine_breaks_no_claim: OUTDATED_QUARANTINE,
     a_rejoining_server_breaks_no_claim: REJOINING,
     a_missed_change_breaks_no_claim: MISSED_CHANGE,
     a_force_after_a_missed_change_breaks_no_claim: FORCED_AFTER_MISSED_CHANGE,

@@ -509,6 +509,8 @@ pub(crate) enum Mutant {
     ViewForgotten,
     /// A quarantine always carries the coordinator's view.
     LaterViewOverwritten,
+    /// A bootstrap does not wait for the empty configured nodes outside its view.
+    OnlyMembersAwaited,
 }
 
 /// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a wait, even

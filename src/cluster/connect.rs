@@ -12,7 +12,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::recheck::restamp_delay;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::restart::restart;
+use crate::cluster::restart::{RestartContext, restart};
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::cluster::tolerance::{REPORT_INTERVAL, Tolerance};
 use crate::config::{ConfigError, Init};
@@ -396,7 +396,8 @@ async fn join_by_restart(
         config_check::refuse_divergence(&known, &registry.seeds())?;
     }
     let mut goal = options.restart_goal(&known, may_be_snapshot);
-    goal.cover(&members.foreign_views(&known, Some(seeds)).await?, &[])?;
+    let context = RestartContext::read(&known, members, seeds).await?;
+    goal.cover(&context.foreign, &[])?;
     // URLs cannot say whether a node is durable.
     if options.on_mismatch.is_none()
         && waits_after_loss(&known)
@@ -411,7 +412,8 @@ async fn join_by_restart(
     let mut handles = registry.members_to_ask(&known)?;
     // Even a member that still serves may have missed a change that lowered a limit.
     goal.limit_permits(&options.topology);
-    let outcome = restart(&known, &handles, goal, registry, caller(options)).await?;
+    let others = context.possible_members;
+    let outcome = restart(&known, &handles, others, goal, registry, caller(options)).await?;
     Ok(match outcome {
         Outcome::Started(view) => {
             handles.truncate(view.len());

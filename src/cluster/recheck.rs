@@ -8,10 +8,10 @@ use crate::clock;
 use crate::cluster::failover::{Stop, stop_former_primaries};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::registry::NodeRegistry;
+use crate::cluster::restart::RestartContext;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::Error;
 use crate::proto::membership::cluster_name::origin;
-use crate::proto::membership::foreign_views::ForeignViews;
 use crate::proto::membership::identity::is_listed;
 use crate::proto::membership::missed_change::{may_be_outdated, prefers_stored};
 use crate::proto::membership::view::View;
@@ -83,21 +83,20 @@ pub(crate) async fn ask_other_nodes(
     (later.id().epoch > view.id().epoch && is_own).then_some(later)
 }
 
-/// Returns the foreign views that a connected router must respect (T11). Until its view has been
-/// confirmed, those include the views on configured nodes outside it.
-pub(crate) async fn foreign_views_near(
+/// Returns what a bootstrap by a connected router must respect. Until its view has been confirmed,
+/// that includes the configured nodes outside it (T10, T11).
+pub(crate) async fn restart_context(
     view_nodes: &ViewNodes,
     members: &ClusterSnapshot<'_>,
     registry: &NodeRegistry,
-) -> Result<ForeignViews, Error> {
+) -> Result<RestartContext, Error> {
     let view = &view_nodes.view;
-    if view_nodes.confirmations.was_ever_confirmed(view) {
-        return members.foreign_views(view, None).await;
-    }
-    let others = members.possible_members(view, registry.seeds());
-    members
-        .foreign_views(view, Some(&ClusterSnapshot::poll_all(&others).await))
-        .await
+    let others = if view_nodes.confirmations.was_ever_confirmed(view) {
+        Vec::new()
+    } else {
+        members.possible_members(view, registry.seeds())
+    };
+    RestartContext::read(view, members, &ClusterSnapshot::poll_all(&others).await).await
 }
 
 /// Stops the former primaries before a router that does not bootstrap quarantines a member: a

@@ -52,29 +52,25 @@
 //! # Lock order
 //!
 //! No mutex is held across an `await`. A view switch locks `Membership::switching` and then the
-//! [`NodeRegistry`]. `Reconciler::due` and the mutexes in [`ViewNodes`] are leaf locks: no other
+//! [`NodeRegistry`]. The mutexes in [`RestartTask`] and [`ViewNodes`] are leaf locks: no other
 //! lock is taken while one of them is held.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::task::{JoinError, JoinSet};
-
 use crate::clock;
-use crate::cluster::bootstrap::{BootstrapCaller, Outcome};
 use crate::cluster::fan_out::STEP_TIMEOUT;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::proposer::Vote;
 use crate::cluster::recheck::{
-    Found, ask_other_nodes, before_quarantine, check_members, foreign_views_near,
+    Found, ask_other_nodes, before_quarantine, check_members, restart_context,
 };
 use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::restart::restart;
+use crate::cluster::restart::RestartContext;
+use crate::cluster::restart_task::RestartTask;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::cluster::timing::{
     MAX_BACKOFF_EXPONENT, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects, idle_until,
@@ -83,8 +79,6 @@ use crate::cluster::timing::{
 use crate::cluster::{driver, locked_out, observations, proposer};
 use crate::config::Init;
 use crate::error::{Cause, Error, KeptOut};
-use crate::proto::membership::bootstrap;
-use crate::proto::membership::foreign_views::ForeignViews;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::recovery::{BOOTSTRAP_EPOCH_GAP, VoteOutlook, vote_outlook};
 use crate::proto::membership::transition::{Action, Goal, Transition};
@@ -95,10 +89,6 @@ use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 use crate::runtime::task;
 use crate::telemetry::events;
-
-/// The minimum delay before a failed bootstrap is retried. The retry needs a check, so it happens
-/// this soon only if a caller requests one.
-const BOOTSTRAP_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How long a single check keeps driving a readmission that has no quarantine wait (A1).
 const READMISSION_TIMEOUT: Duration = Duration::from_millis(500);
@@ -112,12 +102,7 @@ struct Reconciler {
     /// The random delay before a proposal, which lets another router propose first.
     proposal_timer: ProposalTimer,
     /// The running bootstrap, if any, after half or more of the members lost their data.
-    start: JoinSet<Result<Outcome, Error>>,
-    /// The earliest time for the next bootstrap, set when one fails.
-    start_at: Instant,
-    /// When the bootstrap's wait is expected to end. Written by the bootstrap task, and used only
-    /// in error reports.
-    due: Arc<Mutex<Option<Instant>>>,
+    bootstrap: RestartTask,
     /// The nodes whose readmission wait has already been logged.
     announced: Vec<String>,
 }
@@ -149,9 +134,7 @@ impl Reconciler {
             options,
             membership: Arc::downgrade(membership),
             proposal_timer: ProposalTimer::default(),
-            start: JoinSet::new(),
-            start_at: Instant::default(),
-            due: Arc::default(),
+            bootstrap: RestartTask::default(),
             announced: Vec::new(),
         }
     }
@@ -174,7 +157,7 @@ impl Reconciler {
             let node_returns = any_reconnects(view_nodes.handles(), &transition, polled_at);
             drop(view_nodes);
             let is_wanted = tokio::select! {
-                Some(started) = self.start.join_next() => {
+                Some(started) = self.bootstrap.join() => {
                     if !self.on_bootstrap_end(started) {
                         // Ignore the reconnects that the failed bootstrap caused, which would
                         // otherwise trigger another check immediately.
@@ -186,7 +169,7 @@ impl Reconciler {
                 is_wanted = self.refresh.wanted(due) => is_wanted,
                 // A reconnect may mean a restart or a failover (C4). A running bootstrap polls the
                 // nodes itself.
-                () = node_returns, if self.start.is_empty() => true,
+                () = node_returns, if !self.bootstrap.is_running() => true,
             };
             let Some(view_nodes) = self.view_nodes() else {
                 return;
@@ -242,7 +225,7 @@ impl Reconciler {
     /// Returns true if the periodic check can be skipped, because a bootstrap is running or recent
     /// replies show that the cluster is healthy.
     fn skips_idle_check(&self, view_nodes: &ViewNodes) -> bool {
-        if !self.start.is_empty() {
+        if self.bootstrap.is_running() {
             // The bootstrap polls the nodes itself.
             return true;
         }
@@ -261,30 +244,25 @@ impl Reconciler {
 
     /// Handles the result of a bootstrap. Returns true if the cluster should be checked again
     /// immediately, or false if the bootstrap failed.
-    fn on_bootstrap_end(&mut self, started: Result<Result<Outcome, Error>, JoinError>) -> bool {
+    fn on_bootstrap_end(&self, started: Result<Option<View>, Error>) -> bool {
+        let is_ok = started.is_ok();
         match started {
-            Ok(Ok(Outcome::Started(view))) => {
+            Ok(Some(view)) => {
                 if let Ok(handles) = self.registry.members(&view) {
-                    self.advance_to(*view, handles);
+                    self.advance_to(view, handles);
                 }
             }
-            Ok(Ok(Outcome::Refused(cause))) => {
-                return self.on_bootstrap_end(Ok(Err(Error::InitRefused(cause))));
-            }
-            Ok(Err(error)) => {
-                events::first_start_failed(&error);
-                if let (Error::InitRefused(cause), Some(view_nodes)) = (&error, self.view_nodes())
-                    && let (Some(node), Cause::Failed(error)) =
-                        (view_nodes.view.index_of(&cause.node), &cause.cause)
+            Err(Error::InitRefused(cause)) => {
+                if let Some(view_nodes) = self.view_nodes()
+                    && let Some(node) = view_nodes.view.index_of(&cause.node)
+                    && let Cause::Failed(error) = cause.cause
                 {
-                    view_nodes.record_refusal(node, error.clone());
+                    view_nodes.record_refusal(node, error);
                 }
-                self.start_at = clock::now() + BOOTSTRAP_RETRY_DELAY;
-                return false;
             }
-            Ok(Ok(Outcome::Interrupted)) | Err(_) => {}
+            Ok(None) | Err(_) => {}
         }
-        true
+        is_ok
     }
 
     fn advance_to(&self, view: View, handles: Vec<NodeHandle>) {
@@ -327,7 +305,7 @@ impl Reconciler {
     ) -> Result<NextStep, Error> {
         let known = view_nodes.view.id();
         observations::record_service(view_nodes, transition);
-        let is_starting = !self.start.is_empty();
+        let is_starting = self.bootstrap.is_running();
         let snapshot = match check_members(view_nodes, &self.registry, is_starting).await? {
             Found::Later(view) => return self.follow(*view),
             Found::Current(snapshot) => snapshot,
@@ -351,10 +329,10 @@ impl Reconciler {
         if let Some(view) = locked_out::roll_back(view_nodes).await? {
             return self.distribute(view_nodes, view);
         }
-        let foreign = foreign_views_near(view_nodes, &snapshot, &self.registry).await?;
+        let context = restart_context(view_nodes, &snapshot, &self.registry).await?;
         // T1: the bootstrap needs its own nonce on every member. Quarantining a member here could
         // replace that nonce and make the bootstrap repeat its work.
-        if self.assess_recovery(view_nodes, &snapshot, &foreign) {
+        if self.assess_recovery(view_nodes, &snapshot, &context) {
             return Ok(self.await_quick_bootstrap(&view_nodes.view).await);
         }
         // T5: no node serves this view, so it may come from an old snapshot. A quarantine would
@@ -369,7 +347,7 @@ impl Reconciler {
         {
             return self.follow(later);
         }
-        transition.set_foreign_views(foreign);
+        transition.set_foreign_views(context.foreign);
         if snapshot.can_vote(&view_nodes.view) {
             observations::announce_waits(transition, &mut self.announced);
         }
@@ -381,7 +359,7 @@ impl Reconciler {
     async fn await_quick_bootstrap(&mut self, view: &View) -> NextStep {
         let mut next_step = NextStep::default();
         if !waits_after_loss(view) {
-            let started = clock::within(Some(clock::now() + STEP_TIMEOUT), self.start.join_next());
+            let started = clock::within(Some(clock::now() + STEP_TIMEOUT), self.bootstrap.join());
             let ended = started.await.flatten();
             next_step.made_progress = ended.is_some_and(|it| self.on_bootstrap_end(it));
             next_step.due = next_step.made_progress.then(clock::now);
@@ -417,7 +395,7 @@ impl Reconciler {
         &mut self,
         view_nodes: &ViewNodes,
         snapshot: &ClusterSnapshot<'_>,
-        foreign: &ForeignViews,
+        context: &RestartContext,
     ) -> bool {
         let why = match vote_outlook(&view_nodes.view, |name| snapshot.status(name)) {
             VoteOutlook::Votes if snapshot.can_vote(&view_nodes.view) => None,
@@ -428,51 +406,23 @@ impl Reconciler {
             VoteOutlook::NeedsForce(obstacle) => Some(KeptOut::needs_force(&obstacle)),
             VoteOutlook::NeedsBootstrap => {
                 let mut goal = self.options.goal_after_loss(view_nodes);
-                Some(match goal.cover(foreign, &[]) {
+                Some(match goal.cover(&context.foreign, &[]) {
                     Err(conflict) => KeptOut::NeedsForce {
                         reason: conflict.to_string(),
                     },
                     Ok(()) if self.options.init == Init::Never => KeptOut::needs_init(),
                     Ok(()) => {
-                        self.spawn_bootstrap(view_nodes, goal);
+                        self.bootstrap
+                            .spawn(view_nodes, context, goal, &self.registry);
                         KeptOut::StartsAnew { remaining: None }
                     }
                 })
             }
         };
         let is_bootstrapping = matches!(why, Some(KeptOut::StartsAnew { .. }));
-        let due = *self.due.lock();
+        let due = self.bootstrap.wait_deadline();
         view_nodes.set_outlook(why.map(|why| Outlook { why, due }));
         is_bootstrapping
-    }
-
-    /// Spawns a bootstrap, unless one is running or has just failed.
-    ///
-    /// Called when half or more of the members lost their data and all members respond (B8). The
-    /// new epoch is above this router's, so that fencing tokens keep increasing (T4).
-    fn spawn_bootstrap(&mut self, view_nodes: &ViewNodes, goal: bootstrap::Goal) {
-        debug_assert!(self.start.len() <= 1, "one bootstrap at a time");
-        if !self.start.is_empty() || clock::now() < self.start_at {
-            return;
-        }
-        events::majority_lost(view_nodes.view.id());
-        let due = Arc::clone(&self.due);
-        let listener = Listener::new(move |progress| {
-            if let ConnectProgress::Waiting { remaining } = progress {
-                *due.lock() = Some(clock::now() + *remaining);
-            }
-        });
-        let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
-        let registry = Arc::clone(&self.registry);
-        // The wait can last `max_ttl + view_lease` (T3). Use a separate task, so that callers still
-        // get the results of checks in the meantime.
-        self.start.spawn(async move {
-            let caller = BootstrapCaller {
-                listener: &listener,
-                is_waiting: !waits_after_loss(&view),
-            };
-            restart(&view, &handles, goal, &registry, caller).await
-        });
     }
 
     /// Executes the transition's next step: quarantines a node, sends the view to a lagging node,

@@ -365,12 +365,15 @@ impl<'p> ClusterSnapshot<'p> {
         known: &View,
         mut configured: Vec<NodeHandle>,
     ) -> Vec<NodeHandle> {
-        configured.retain(|it| {
-            may_have_joined(known, (&it.name, &it.node.address()), |name| {
-                self.status(name)
-            })
-        });
+        configured.retain(|it| self.is_possible_member(known, it));
         configured
+    }
+
+    /// Returns true if `node` is one of the [possible members](Self::possible_members).
+    pub(crate) fn is_possible_member(&self, known: &View, node: &NodeHandle) -> bool {
+        may_have_joined(known, (&node.name, &node.node.address()), |name| {
+            self.status(name)
+        })
     }
 
     /// Returns the view of a cluster that was recreated on a majority of the nodes by a process

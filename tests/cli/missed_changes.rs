@@ -1,5 +1,7 @@
 //! Members and configuration files that have missed a membership change (PROTOCOL T10, P10, C11).
 
+use std::time::Duration;
+
 use ringlock::{Config, Init, Router};
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
@@ -284,4 +286,38 @@ fn an_apply_that_missed_a_change_leaves_the_view_on_a_retired_node() {
     assert_eq!(run.code, 5, "{run:?}");
     testbed.set(1, "k", TOKEN, 60_000);
     assert_eq!(testbed.shell("ringlock exec -n k -- true").code, 6);
+}
+
+#[test]
+fn the_bootstrap_of_an_outdated_view_waits_for_the_locks_of_a_later_member() {
+    let mut testbed = Testbed::short(2, 1, 1);
+    let urls = testbed.urls();
+    let outdated = PausedRouter::new(&testbed, Init::Never);
+    change(&testbed, &format!("replace a --by b --url {}", urls[1]));
+    let current = PausedRouter::new(&testbed, Init::Never);
+    testbed.servers[0].restart();
+    outdated.resume_until("the old view is stored", |_| {
+        let exists = redis::Cmd::exists("ringlock!m");
+        exists.query(&mut testbed.servers[0].client()).unwrap()
+    });
+    // The third lease begins after a has been in quarantine for longer than a bootstrap waits.
+    let leases = [(); 3].map(|()| {
+        let lease = current.router.acquire("k").ttl(Duration::from_secs(1));
+        current.resume(lease.into_future()).unwrap()
+    });
+    testbed.servers[1].restart();
+    succeed(
+        &testbed,
+        &format!(
+            "ringlock --nodes {} exec k --ttl 1s -- true",
+            urls.join(",")
+        ),
+    );
+    assert!(leases[2].remaining().is_zero(), "the key had two holders");
+    testbed.set(0, "k", TOKEN, 60_000);
+    let run = testbed.shell(&format!(
+        "ringlock --nodes {} exec -n k --ttl 1s -- true",
+        urls[1]
+    ));
+    assert_eq!(run.code, 6, "b does not lead to a: {run:?}");
 }

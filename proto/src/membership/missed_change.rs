@@ -33,6 +33,18 @@ pub fn may_have_joined<'s>(
         && may_be_outdated(view, status)
 }
 
+/// Returns true if a bootstrap must also quarantine the server of a node that [`may_have_joined`],
+/// and wait for it. `status` is its reply, and `included` are the replies of the bootstrap's other
+/// servers.
+///
+/// The members' time in quarantine says nothing about the locks that this server granted before it
+/// lost its data. A server that remembers having left the cluster is not included, and neither is a
+/// second address of an included server.
+pub fn may_have_lost_locks(status: &NodeStatus, included: &[NodeStatus]) -> bool {
+    let is_same = |other: &NodeStatus| other.incarnation == status.incarnation;
+    status.serving.is_none() && !included.iter().any(is_same)
+}
+
 /// Returns true if a member of either view serves `later`, which a bootstrap of the same cluster has
 /// renamed, and `view` cannot be confirmed (B6). The other members may have moved or left since, so
 /// that the process would never find a majority of them in `later`.

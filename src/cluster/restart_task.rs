@@ -1,0 +1,94 @@
+//! The background task in which a connected router bootstraps its cluster.
+//!
+//! The wait can last `max_ttl + view_lease` (T3). It runs outside the reconciler's task, so that
+//! callers still get the results of checks in the meantime.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+use crate::clock;
+use crate::cluster::bootstrap::{BootstrapCaller, Outcome};
+use crate::cluster::nodes::ViewNodes;
+use crate::cluster::progress::{ConnectProgress, Listener};
+use crate::cluster::registry::NodeRegistry;
+use crate::cluster::restart::{RestartContext, restart};
+use crate::error::Error;
+use crate::proto::membership::bootstrap::Goal;
+use crate::proto::membership::loss_waits::waits_after_loss;
+use crate::proto::membership::view::View;
+use crate::proto::time::Instant;
+use crate::telemetry::events;
+
+/// The minimum delay before a failed bootstrap is retried. The retry needs a check, so it happens
+/// this soon only if a caller requests one.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Runs at most one bootstrap at a time, and aborts it when dropped.
+#[derive(Default)]
+pub(super) struct RestartTask {
+    task: JoinSet<Result<Outcome, Error>>,
+    /// The earliest time for the next bootstrap, set when one fails.
+    retry_at: Instant,
+    /// Written by the task.
+    wait_deadline: Arc<Mutex<Option<Instant>>>,
+}
+
+impl RestartTask {
+    pub(super) fn is_running(&self) -> bool {
+        !self.task.is_empty()
+    }
+
+    /// Returns when the bootstrap's wait is expected to end, for error reports.
+    pub(super) fn wait_deadline(&self) -> Option<Instant> {
+        *self.wait_deadline.lock()
+    }
+
+    /// Spawns a bootstrap, unless one is running or has just failed.
+    ///
+    /// Called when half or more of the members lost their data and all members respond (B8). The
+    /// new epoch is above this router's, so that fencing tokens keep increasing (T4).
+    pub(super) fn spawn(
+        &mut self,
+        view_nodes: &ViewNodes,
+        context: &RestartContext,
+        goal: Goal,
+        registry: &Arc<NodeRegistry>,
+    ) {
+        if self.is_running() || clock::now() < self.retry_at {
+            return;
+        }
+        events::majority_lost(view_nodes.view.id());
+        let wait_deadline = Arc::clone(&self.wait_deadline);
+        let listener = Listener::new(move |progress| {
+            if let ConnectProgress::Waiting { remaining } = progress {
+                *wait_deadline.lock() = Some(clock::now() + *remaining);
+            }
+        });
+        let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
+        let (registry, others) = (Arc::clone(registry), context.possible_members.clone());
+        self.task.spawn(async move {
+            let caller = BootstrapCaller {
+                listener: &listener,
+                is_waiting: !waits_after_loss(&view),
+            };
+            restart(&view, &handles, others, goal, &registry, caller).await
+        });
+    }
+
+    /// Waits for the running bootstrap, if there is one. Its result is the new view, or `Ok(None)`
+    /// if it was interrupted. Cancel safe.
+    pub(super) async fn join(&mut self) -> Option<Result<Option<View>, Error>> {
+        let error = match self.task.join_next().await? {
+            Ok(Ok(Outcome::Started(view))) => return Some(Ok(Some(*view))),
+            Ok(Ok(Outcome::Interrupted)) | Err(_) => return Some(Ok(None)),
+            Ok(Ok(Outcome::Refused(cause))) => Error::InitRefused(cause),
+            Ok(Err(error)) => error,
+        };
+        events::first_start_failed(&error);
+        self.retry_at = clock::now() + RETRY_DELAY;
+        Some(Err(error))
+    }
+}
