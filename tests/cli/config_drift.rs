@@ -1,6 +1,7 @@
 //! Drift between a running cluster's stored settings and the config file.
 
 use ringlock_test_support::RedisServer;
+use rustix::process::Signal;
 
 use crate::membership::SHORT;
 use crate::snapshots::{change, save, succeed};
@@ -184,4 +185,27 @@ fn a_renamed_node_is_recognized_while_it_is_down_or_empty() {
         assert_eq!(status["nodes"].as_array().unwrap().len(), 3, "{text}");
         succeed(&testbed, "ringlock exec k -- true");
     }
+}
+
+#[test]
+fn init_fails_if_another_process_creates_the_cluster_with_another_key_prefix() {
+    let testbed = Testbed::new(1, 1);
+    let urls = testbed.urls();
+    testbed.configure(&urls, 1, "key_prefix = \"shop:\"");
+    let init = testbed.begin(&["init"], "expired");
+    init.signal(Signal::STOP);
+    succeed(
+        &testbed,
+        &format!("ringlock --nodes {} init --now", urls[0]),
+    );
+    init.signal(Signal::CONT);
+    let run = init.end();
+    assert!(
+        run.code == 3 && run.stderr.contains("a plan cannot change it"),
+        "{run:?}"
+    );
+    let (human, _) = testbed.both(&["status"], 0);
+    assert!(human.contains("do not exclude each other"), "{human}");
+    let (human, _) = testbed.both(&["doctor"], 4);
+    assert!(human.contains("a plan cannot change it"), "{human}");
 }

@@ -112,8 +112,13 @@ pub(crate) async fn connect_for(
         () = expired => return Err(not_ready(*waits.borrow())),
     };
     connected.map_err(|error| match error {
-        Error::Uninitialised { .. } => Failure::new(Exit::Failed, error.to_string())
-            .next(format!("{INIT_ADVICE}; --init does the same here")),
+        Error::Uninitialised { .. } if config.router.init == Init::Never => {
+            Failure::new(Exit::Failed, error.to_string())
+                .next(format!("{INIT_ADVICE}; --init does the same here"))
+        }
+        Error::Uninitialised { .. } => {
+            Failure::new(Exit::Failed, error.to_string()).next(INIT_ADVICE)
+        }
         error => error.into(),
     })
 }

@@ -18,18 +18,28 @@ pub(crate) fn adopted(config: &Config, served: &Topology) -> Config {
     config
 }
 
+/// The advice for a [`conflict`].
+pub(crate) const CONFLICT_REMEDY: &str = "configure the cluster's key_prefix in every process that locks the same keys; a plan cannot change it";
+
+/// Describes the risk if `config` locks under another key prefix than the cluster's (D17).
+pub(crate) fn conflict(config: &Config, served: &Topology) -> Option<String> {
+    let own = encode_key_prefix(&adopted(config, served).router.key_prefix);
+    let recorded = served.key_prefix().filter(|&recorded| recorded != own)?;
+    let recorded = printable(recorded.as_bytes());
+    Some(format!(
+        "router.key_prefix is \"{recorded}\" in the cluster, but \"{own}\" here; processes with different prefixes do not exclude each other"
+    ))
+}
+
 /// Refuses the default prefix where the cluster has one that cannot be [`adopted`]: the command
 /// would report held keys as free.
 pub(super) fn check(config: &Config, served: &Topology) -> Result<(), Failure> {
     if config.router.key_prefix != RouterConfig::default().key_prefix {
         return Ok(());
     }
-    let own = encode_key_prefix(&adopted(config, served).router.key_prefix);
-    let Some(recorded) = served.key_prefix().filter(|&recorded| recorded != own) else {
+    let Some(message) = conflict(config, served) else {
         return Ok(());
     };
-    let recorded = printable(recorded.as_bytes());
-    let message = format!("router.key_prefix is \"{recorded}\" in the cluster, but \"{own}\" here");
     let next = "the cluster stores only the start of a long prefix: set key_prefix in a file";
     Err(Failure::new(Exit::Failed, message).next(next))
 }

@@ -13,7 +13,7 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Config, ConnectProgress, Init, Router, RouterBuilder};
 use serde::Serialize;
 
-use crate::cluster::{Cluster, ClusterSnapshot};
+use crate::cluster::{Cluster, ClusterSnapshot, key_prefix};
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::{connect_fail_fast, refuse_memory};
 use crate::interrupts::Interrupts;
@@ -96,7 +96,9 @@ pub(crate) async fn run(
         return Ok(ExitCode::SUCCESS);
     }
     config.router.init = if options.now { Init::Now } else { Init::Wait };
-    let view = connect(config, None, output).await?.view();
+    let view = connect(config.clone(), None, output).await?.view();
+    // Another process may have finished the bootstrap with its own settings.
+    check_key_prefix(&config, &view)?;
     // A router also connects to a cluster that it cannot bootstrap yet.
     let is_unchanged = before.view.is_some_and(|before| before.id() == view.id());
     if is_unchanged && working_view(&cluster.snapshot().await?).is_none() {
@@ -181,6 +183,7 @@ fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<Init
             Failure::new(Exit::Failed, message).next("see both clusters with `ringlock status`")
         );
     }
+    check_key_prefix(config, view)?;
     let differences = snapshot
         .with_cluster_names(config)
         .differences(view.next().unwrap_or(view.topology()));
@@ -194,6 +197,17 @@ fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<Init
     );
     Err(Failure::new(Exit::Failed, message)
         .next("change the cluster's settings with `ringlock plan`, or correct the configuration"))
+}
+
+fn check_key_prefix(config: &Config, view: &View) -> Result<(), Failure> {
+    let Some(conflict) = key_prefix::conflict(config, view.topology()) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the cluster is already initialized: view {} is active, and {conflict}",
+        view.id()
+    );
+    Err(Failure::new(Exit::Failed, message).next(key_prefix::CONFLICT_REMEDY))
 }
 
 fn report(reporter: &mut ProgressReporter, progress: &ConnectProgress) {

@@ -13,7 +13,7 @@ use serde::Serialize;
 use self::outage::{Availability, Outage};
 use crate::cluster::{
     Advice, Cluster, ClusterSnapshot, DATA_LOSS_WARNING, Inspection, State, ViewState,
-    epoch_ahead_text, format_address,
+    epoch_ahead_text, format_address, key_prefix,
 };
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
@@ -182,7 +182,14 @@ pub(crate) async fn run(
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());
     let mut advice = snapshot.advice(config);
-    let steps = [snapshot.unrecorded_moves(), advice.lines()].concat();
+    let conflict =
+        (snapshot.view.as_ref()).and_then(|it| key_prefix::conflict(config, it.topology()));
+    let steps = [
+        Vec::from_iter(conflict),
+        snapshot.unrecorded_moves(),
+        advice.lines(),
+    ]
+    .concat();
     for command in advice.next.iter_mut().chain(&mut advice.if_lost) {
         *command = source.qualify(command);
     }

@@ -7,6 +7,7 @@ use ringlock::proto::membership::identity::names_redis_cluster;
 use ringlock::{Config, NodeErrorKind};
 
 use crate::checklist::Report;
+use crate::cluster::key_prefix::CONFLICT_REMEDY;
 use crate::cluster::{ClusterSnapshot, Inspection, ServerReport, epoch_ahead_text, format_address};
 
 /// The setting that stops a whole Redis Cluster when any slot is unavailable.
@@ -307,7 +308,11 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
     differences.sort_by_key(Vec::len);
     let differences = &differences[0];
     for difference in differences {
-        let remedy = "give all routers the same configuration, or change the cluster's settings with `ringlock plan`";
+        let remedy = if difference.starts_with("router.key_prefix") {
+            CONFLICT_REMEDY
+        } else {
+            "give all routers the same configuration, or change the cluster's settings with `ringlock plan`"
+        };
         report.fail("topology", None, difference, remedy);
     }
     if differences.is_empty() {
