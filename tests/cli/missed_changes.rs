@@ -290,7 +290,7 @@ fn an_apply_that_missed_a_change_leaves_the_view_on_a_retired_node() {
 
 #[test]
 fn the_bootstrap_of_an_outdated_view_waits_for_the_locks_of_a_later_member() {
-    let mut testbed = Testbed::short(2, 1, 1);
+    let mut testbed = Testbed::with_times(2, 1, 1, "max_ttl = \"2s\"\nview_lease = \"300ms\"");
     let urls = testbed.urls();
     let outdated = PausedRouter::new(&testbed, Init::Never);
     change(&testbed, &format!("replace a --by b --url {}", urls[1]));
@@ -302,7 +302,7 @@ fn the_bootstrap_of_an_outdated_view_waits_for_the_locks_of_a_later_member() {
     });
     // The third lease begins after a has been in quarantine for longer than a bootstrap waits.
     let leases = [(); 3].map(|()| {
-        let lease = current.router.acquire("k").ttl(Duration::from_secs(1));
+        let lease = current.router.acquire("k").ttl(Duration::from_secs(2));
         current.resume(lease.into_future()).unwrap()
     });
     testbed.servers[1].restart();
