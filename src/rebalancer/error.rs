@@ -160,8 +160,9 @@ impl From<ConfigError> for RebalanceError {
 
 fn too_few_votes(voted: usize, needed: usize, causes: &[NodeCause]) -> String {
     if !causes.is_empty() {
+        // A vote ends as soon as it must fail, so `voted` can omit healthy nodes.
         return format!(
-            "{voted} nodes voted, {needed} are needed: {}",
+            "fewer than the required {needed} nodes can vote: {}",
             Causes(causes)
         );
     }

@@ -167,7 +167,10 @@ fn a_seal_stays_while_the_others_cannot_vote() {
     testbed.servers[1].kill();
     let run = testbed.run(&["seal", "--undo", "a"]);
     assert!(
-        run.code == 3 && run.stderr.contains("1 nodes voted"),
+        run.code == 3
+            && run
+                .stderr
+                .contains("fewer than the required 2 nodes can vote"),
         "{run:?}"
     );
     let (_, status) = testbed.both(&["status"], 4);
