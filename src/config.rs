@@ -385,6 +385,12 @@ impl Config {
         self
     }
 
+    /// Returns true if the nodes are only seeds, as in a list of URLs.
+    #[doc(hidden)]
+    pub fn has_only_seeds(&self) -> bool {
+        self.only_seeds
+    }
+
     /// Lets a router connect although no node serves a view, if the servers have stored one.
     /// Otherwise its first start also waits for the leases of abandoned nodes (F1). Such a router
     /// locks nothing; `ringlock force` uses it.

@@ -4,6 +4,7 @@ use ringlock_test_support::RedisServer;
 use rustix::process::Signal;
 
 use crate::membership::SHORT;
+use crate::missed_changes::FORCE;
 use crate::snapshots::{change, save, succeed};
 use crate::testbed::{Run, Testbed};
 
@@ -208,4 +209,34 @@ fn init_fails_if_another_process_creates_the_cluster_with_another_key_prefix() {
     assert!(human.contains("do not exclude each other"), "{human}");
     let (human, _) = testbed.both(&["doctor"], 4);
     assert!(human.contains("a plan cannot change it"), "{human}");
+}
+
+#[test]
+fn doctor_points_out_a_namespace_that_urls_cannot_name() {
+    let testbed = Testbed::new(1, 1);
+    let is_reported = || {
+        testbed
+            .both(&["doctor"], 0)
+            .0
+            .contains("a separate cluster")
+    };
+    assert!(!is_reported());
+    testbed.configure(&testbed.urls(), 1, "namespace = \"shop\"");
+    assert!(is_reported());
+}
+
+#[test]
+fn a_force_by_url_reports_only_what_it_changed() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    testbed.servers[1].kill();
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    let urls = testbed.urls().join(",");
+    let run = testbed.shell(&format!("{FORCE} --nodes {urls} --abandon b --json"));
+    let expected = ["node b is in the configuration but not in the cluster"];
+    assert_eq!(
+        run.json()["differences"],
+        serde_json::json!(expected),
+        "{run:?}"
+    );
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use ringlock::proto::membership::topology::Node;
+use ringlock::proto::membership::topology_diff::differences;
 use ringlock::rebalancer::{Progress, RebalanceError, Rebalancer, Report};
 use ringlock::{Config, Error, Router, ViewId, parse_duration};
 use serde::Serialize;
@@ -78,6 +79,7 @@ pub(crate) async fn run(
         router = connect(config.clone()) => router?,
         exit = interrupts.recv() => return Err(interrupted(exit, None)),
     };
+    let before = router.view();
     let rebalancer = change_options.apply_to(router.rebalancer());
     let mut reporter = ProgressReporter::new(output);
     let mut watch = |progress: &Progress| reporter.change(progress);
@@ -90,9 +92,15 @@ pub(crate) async fn run(
         Ok(report) => {
             let mut report = ChangeReport::from(report);
             let view = router.view();
-            let config = key_prefix::adopted(&config, view.topology());
-            report.differences = config.differences(view.topology());
-            let is_missing = |node: &&Node| config.nodes.iter().all(|own| own.name != node.name);
+            // URLs have no settings, so assume that the routers' files matched the cluster.
+            let configured = if config.has_only_seeds() {
+                before.next().unwrap_or(before.topology()).clone()
+            } else {
+                key_prefix::adopted(&config, view.topology()).layout()
+            };
+            report.differences = differences(view.topology(), &configured);
+            let is_missing =
+                |node: &&Node| configured.nodes.iter().all(|own| own.name != node.name);
             let missing = view.topology().nodes.iter().filter(is_missing);
             report.missing_nodes = missing
                 .map(|node| NodeText::from_node(node).to_string())

@@ -168,5 +168,6 @@ async fn configuration(
         }
     }
     checks::labels(config, report);
+    node_list::check_namespace(config, report);
     Some(setup)
 }

@@ -58,6 +58,17 @@ pub(super) fn check_key_prefix(own: &str, config: &Config, view: &View, report: 
     }
 }
 
+/// Points out a namespace that a process with only URLs cannot know (D19).
+pub(super) fn check_namespace(config: &Config, report: &mut Report) {
+    let namespace = &config.router.namespace;
+    if *namespace != RouterConfig::default().namespace {
+        let detail = format!(
+            "{namespace:?}: give every process the file; one with only URLs would create a separate cluster on these servers, and a key could have two holders"
+        );
+        report.ok("namespace", None, detail);
+    }
+}
+
 fn check_max_ttl(config: &Config, view: &View, report: &mut Report) {
     // `config` has the cluster's value by now, which empty servers cannot supply.
     let (own, served) = (RouterConfig::default().max_ttl, view.topology().max_ttl());
