@@ -150,6 +150,7 @@ impl Explored {
                 let goal = Goal::force_without_view(plan.topology(), true);
                 return plan.homes().all(is_empty).then(|| (goal, plan.homes()));
             }
+            Source::OutdatedView(plan) => return self.outdated_goal(world, plan),
             Source::ForceInChange(plan) => return self.force_in_change(world, plan),
             Source::File(plan) | Source::FileAfterReading(plan) => (plan, true),
             Source::Urls(plan) => (plan, false),
@@ -186,13 +187,10 @@ impl Explored {
             } else {
                 Duration::ZERO
             };
-            let (goal, members) = self
+            let restart = self
                 .restart_goal(world, view, min_wait)
                 .filter(|_| !is_refused && !self.awaits_configured_node(world, view, plan))?;
-            Some((
-                goal,
-                self.with_possible_members(world, (view, members), plan),
-            ))
+            Some(self.covering_missed_change(world, view, restart, plan))
         };
         if let Some(view) = newest(plan.homes()) {
             return restart(&view);
@@ -249,7 +247,7 @@ impl Explored {
         latest_document(world.nodes[plan.homes()].iter().map(|table| &**table)).map(Arc::new)
     }
 
-    fn restart_goal(
+    pub(crate) fn restart_goal(
         &self,
         world: &World,
         view: &View,

@@ -1,6 +1,7 @@
 //! Scenarios in which a member or a configuration file has missed a membership change.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use ringlock_proto::membership::bootstrap::Goal;
 use ringlock_proto::membership::missed_change::{
@@ -10,7 +11,9 @@ use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::NodeState;
 
 use crate::cluster::{Plan, home_of, name};
-use crate::deployments::{ONE_NODE, ONE_URL_ALONE, RETIRED_URL, STALE_FILE_ALONE};
+use crate::deployments::{
+    ONE_NODE, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL, STALE_FILE_ALONE,
+};
 use crate::faults;
 use crate::losses::LOST_AFTER_CHANGE;
 use crate::properties::{Claim, Seen};
@@ -112,12 +115,49 @@ pub(crate) const OUTDATED_QUARANTINE: Scenario = Scenario {
     ..OUTDATED_COORDINATOR
 };
 
+/// The cluster has shrunk from three nodes to one, and all are empty. One process restarts the view
+/// from before the change, while a router restarts the current one.
+pub(crate) const OUTDATED_RIVAL: Scenario = Scenario {
+    name: "rival starts of an old and a new view",
+    spares: 2,
+    loss: Some(Loss::Wipe),
+    losses: 3,
+    loss_tick: Some(0),
+    losable: &[0, 1, 2],
+    coordinators: &[],
+    ballots: &[],
+    starters: &[1, 1],
+    sources: &[
+        Source::Memory,
+        Source::OutdatedView(Plan {
+            nodes: (0, 3),
+            ..ONE_NODE
+        }),
+    ],
+    coverage: &[Seen::TakenOver],
+    ..OUTDATED_COORDINATOR
+};
+
+/// The cluster has grown from one node to three. The owner is replaced, the others restart empty, and
+/// a process restarts the view from before the change.
+pub(crate) const OUTDATED_SINGLE_NODE: Scenario = Scenario {
+    name: "replaced owner, an old view of one node",
+    sources: &[Source::OutdatedView(Plan {
+        nodes: (2, 3),
+        ..REPLACED_AND_FORGOTTEN.plan()
+    })],
+    ..REPLACED_AND_FORGOTTEN
+};
+
 /// Returns the view from before the second node was retired.
 pub(crate) fn view_of_retired_node() -> View {
-    let plan = Plan {
+    earlier_view_of(Plan {
         nodes: (1, 2),
         ..ONE_NODE
-    };
+    })
+}
+
+fn earlier_view_of(plan: Plan) -> View {
     let nonces = plan.nonces(&plan, |_| faults::RETIRED_NONCE.into());
     View::stable(1, plan.topology(), &nonces).unwrap()
 }
@@ -162,15 +202,31 @@ impl Explored {
         must_wait && !self.scenario.is(Mutant::UnreachableNodesIgnored)
     }
 
-    /// Adds to `members`, the servers of `view`, the nodes of `plan` that its bootstrap must wait for.
-    pub(crate) fn with_possible_members(
+    /// Returns the goal of a process that lists the current nodes, and knows only an earlier view
+    /// with the nodes of `plan`.
+    pub(crate) fn outdated_goal(&self, world: &World, plan: Plan) -> Option<(Goal, Range<usize>)> {
+        let current = self.scenario.plan();
+        if self.stored(world, current).is_some() {
+            return None;
+        }
+        let view = earlier_view_of(plan);
+        let restart = self.restart_goal(world, &view, Duration::ZERO)?;
+        Some(self.covering_missed_change(world, &view, restart, current))
+    }
+
+    /// Extends the goal and the servers of a restart of `view` for the configured nodes of `plan`.
+    pub(crate) fn covering_missed_change(
         &self,
         world: &World,
-        (view, members): (&View, Range<usize>),
+        view: &View,
+        (mut goal, members): (Goal, Range<usize>),
         plan: Plan,
-    ) -> Range<usize> {
+    ) -> (Goal, Range<usize>) {
+        if !self.scenario.is(Mutant::ConfiguredNodesIgnored) {
+            goal.cover_missed_change(&plan.topology());
+        }
         if self.scenario.is(Mutant::OnlyMembersAwaited) {
-            return members;
+            return (goal, members);
         }
         let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
         let status = |name: &str| statuses.get(home_of(name));
@@ -179,9 +235,10 @@ impl Explored {
             may_have_joined(view, (name(home), ""), status)
                 && may_have_lost_locks(&statuses[home], &[])
         });
-        added.fold(members, |all, home| {
+        let servers = added.fold(members, |all, home| {
             all.start.min(home)..all.end.max(home + 1)
-        })
+        });
+        (goal, servers)
     }
 
     /// Returns the goal of a `force` that continues with the nodes of `plan`, and knows only what
@@ -223,6 +280,9 @@ each_holds! {
     an_outdated_coordinator_breaks_no_claim: OUTDATED_COORDINATOR,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     an_outdated_quarantine_breaks_no_claim: OUTDATED_QUARANTINE,
+    an_outdated_rival_breaks_no_claim: OUTDATED_RIVAL,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
+    an_outdated_single_node_breaks_no_claim: OUTDATED_SINGLE_NODE,
     a_rejoining_server_breaks_no_claim: REJOINING,
     a_missed_change_breaks_no_claim: MISSED_CHANGE,
     a_force_after_a_missed_change_breaks_no_claim: FORCED_AFTER_MISSED_CHANGE,

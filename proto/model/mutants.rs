@@ -37,7 +37,7 @@ use crate::lowered_epochs::{EARLIER_SNAPSHOT, RESUMED_WITH_FEWER_NODES, RESUMED_
 use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
 use crate::missed_changes::{
     FORCED_AFTER_MISSED_CHANGE, FORCED_WITHOUT_VIEW, LOST_DURING_CONNECT, MISSED_CHANGE,
-    OUTDATED_COORDINATOR, OUTDATED_QUARANTINE, REJOINING,
+    OUTDATED_COORDINATOR, OUTDATED_QUARANTINE, OUTDATED_RIVAL, OUTDATED_SINGLE_NODE, REJOINING,
 };
 use crate::pipelined::{PARTS, PARTS_VIEWS};
 use crate::restarts::RESTARTS;
@@ -265,6 +265,8 @@ each_is_caught! { Mutant;
     with_a_view_forgotten_during_a_connect: ViewForgotten in LOST_DURING_CONNECT,
     with_an_outdated_coordinators_view_stored: LaterViewOverwritten in OUTDATED_COORDINATOR,
     with_a_wait_on_an_outdated_views_members: OnlyMembersAwaited in OUTDATED_QUARANTINE,
+    with_an_outdated_rival_adopted_in_any_order: ConfiguredNodesIgnored in OUTDATED_RIVAL,
+    with_an_outdated_single_nodes_wait: ConfiguredNodesIgnored in OUTDATED_SINGLE_NODE,
     with_the_record_of_a_force_ignored: RecordIgnored in FORCED_WITHOUT_VIEW,
     with_an_unreachable_node_ignored: UnreachableNodesIgnored in MISSED_CHANGE,
     with_a_force_that_ignores_a_stored_view: StoredViewIgnored in FORCED_AFTER_MISSED_CHANGE,

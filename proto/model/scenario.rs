@@ -113,6 +113,8 @@ pub(crate) enum Source {
     FileAfterReading(Plan),
     /// A list of URLs.
     Urls(Plan),
+    /// A list of the current URLs, through which the process has found an earlier view with this plan.
+    OutdatedView(Plan),
     /// An operator who continues with these nodes.
     Force(Plan),
     /// Like `Force`, but by a new process, which reads the view from these nodes.
@@ -511,6 +513,8 @@ pub(crate) enum Mutant {
     LaterViewOverwritten,
     /// A bootstrap does not wait for the empty configured nodes outside its view.
     OnlyMembersAwaited,
+    /// The configured nodes affect neither the wait of a bootstrap nor the order of adoption.
+    ConfiguredNodesIgnored,
 }
 
 /// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a wait, even

@@ -10,7 +10,7 @@ use crate::proto::membership::bootstrap::diverges;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::shortfall::Shortfall;
 use crate::proto::membership::topology::{Node, Topology};
-use crate::proto::membership::topology_diff::differences;
+use crate::proto::membership::topology_diff::{differences, overridden_settings};
 use crate::proto::membership::view::View;
 use crate::telemetry::events;
 
@@ -122,7 +122,7 @@ pub(crate) fn refuse_divergence(stored: &View, seeds: &[NodeHandle]) -> Result<(
 
 /// Warns if a bootstrap has replaced settings of the `stored` view with the configured ones (T5).
 pub(crate) fn report_override(stored: &View, started: &View) {
-    let differences = differences(stored.topology(), started.topology());
+    let differences = overridden_settings(stored.topology(), started.topology());
     if !differences.is_empty() {
         events::stored_view_overridden(started.id(), &differences.join("; "));
     }

@@ -410,8 +410,8 @@ async fn join_by_restart(
         return Ok(Round::Changed);
     }
     let mut handles = registry.members_to_ask(&known)?;
-    // Even a member that still serves may have missed a change that lowered a limit.
-    goal.limit_permits(&options.topology);
+    // Even a member that still serves may have missed a change.
+    goal.cover_missed_change(&options.topology);
     let others = context.possible_members;
     let outcome = restart(&known, &handles, others, goal, registry, caller(options)).await?;
     Ok(match outcome {

@@ -43,12 +43,12 @@ impl ConnectOptions {
         goal
     }
 
-    /// Returns the goal of bootstrapping the view of a connected router. The configured permit
-    /// limits apply if the view was never confirmed: its source may have missed a change (T10).
+    /// Returns the goal of bootstrapping the view of a connected router. If the view was never
+    /// confirmed, its source may have missed a change (T10).
     pub(crate) fn goal_after_loss(&self, nodes: &ViewNodes) -> Goal {
         let mut goal = self.restart_goal(&nodes.view, false);
         if !nodes.confirmations.was_ever_confirmed(&nodes.view) {
-            goal.limit_permits(&self.topology);
+            goal.cover_missed_change(&self.topology);
         }
         goal
     }

@@ -290,7 +290,22 @@ fn an_apply_that_missed_a_change_leaves_the_view_on_a_retired_node() {
 
 #[test]
 fn the_bootstrap_of_an_outdated_view_waits_for_the_locks_of_a_later_member() {
+    bootstrap_an_outdated_view(|_| {});
+}
+
+#[test]
+fn the_bootstrap_of_an_outdated_view_waits_for_a_node_that_forgot_its_return() {
+    bootstrap_an_outdated_view(|testbed| {
+        change(testbed, &format!("add b --url {}", testbed.urls()[1]));
+        succeed(testbed, "ringlock drain b");
+        save(&testbed.servers[1]);
+    });
+}
+
+/// After `prepare`, b replaces a, and restarts while a has an outdated view and b holds a lock.
+fn bootstrap_an_outdated_view(prepare: impl FnOnce(&Testbed)) {
     let mut testbed = Testbed::with_times(2, 1, 1, "max_ttl = \"2s\"\nview_lease = \"300ms\"");
+    prepare(&testbed);
     let urls = testbed.urls();
     let outdated = PausedRouter::new(&testbed, Init::Never);
     change(&testbed, &format!("replace a --by b --url {}", urls[1]));
@@ -320,4 +335,33 @@ fn the_bootstrap_of_an_outdated_view_waits_for_the_locks_of_a_later_member() {
         urls[1]
     ));
     assert_eq!(run.code, 6, "b does not lead to a: {run:?}");
+}
+
+#[test]
+fn an_interrupted_bootstrap_does_not_let_an_old_file_restore_a_drained_node() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    succeed(&testbed, "ringlock drain b");
+    testbed.servers.iter().for_each(save);
+    testbed.servers.iter_mut().for_each(RedisServer::restart);
+    let init = testbed.begin(&["init"], "expired");
+    until_quarantined(&testbed.servers[1]);
+    drop(init);
+    succeed(&testbed, "ringlock exec k -- true");
+    let (_, status) = testbed.both(&["status"], 4);
+    assert_eq!(status["nodes"][1]["state"], "retired", "{status}");
+}
+
+#[test]
+fn status_names_a_drained_node_that_blocks_the_bootstrap() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    succeed(&testbed, "ringlock drain b");
+    save(&testbed.servers[0]);
+    testbed.servers.iter_mut().for_each(RedisServer::restart);
+    let mut reject_writes = redis::cmd("CONFIG");
+    reject_writes.arg(&["SET", "min-replicas-to-write", "1"]);
+    reject_writes
+        .exec(&mut testbed.servers[1].client())
+        .unwrap();
+    let (human, _) = testbed.both(&["status"], 4);
+    assert!(human.contains("but blocks the bootstrap"), "{human}");
 }

@@ -17,6 +17,7 @@
 //! servers, a server adopts only a view that lists its nonce, and a quarantine is a
 //! compare-and-set that fails on a server that has adopted a view.
 
+mod adoption;
 mod clock_epoch;
 mod goal;
 mod server;
@@ -31,7 +32,7 @@ use crate::lease::FORCE_EPOCH_GAP;
 use crate::membership::cluster_name::{origin, renewed};
 use crate::membership::quarantine_record::Requirements;
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
-use crate::membership::requests::{adopt_under, quarantine, quarantine_with_view};
+use crate::membership::requests::{quarantine, quarantine_with_view};
 use crate::membership::topology::{Node, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
@@ -294,7 +295,7 @@ impl Bootstrap {
             let Some(skipped) = server.skipped() else {
                 return Ok(Step::Observe);
             };
-            let mut record = self.goal.record(&server.name, required);
+            let mut record = self.goal.record(&server.name, &server.status, required);
             record.skipped = skipped;
             let nonce = record.to_nonce(&fresh());
             let request = match &self.goal.known_view {
@@ -333,50 +334,6 @@ impl Bootstrap {
 
     fn knows_no_epoch(&self) -> bool {
         self.requirements().epoch == 0 && self.unknown_cluster().is_none()
-    }
-
-    /// Returns the node that must adopt the view before any other is sent it, if another bootstrap
-    /// may run on only some of these servers. That one needs this node too, so at most one of the
-    /// two succeeds.
-    ///
-    /// The other one may restart a remembered or foreign view with fewer nodes (T5, T11). It may also
-    /// be a `force` that has abandoned the nodes which are now empty (F4).
-    pub fn adopts_first(&self) -> Option<&str> {
-        let (known, nodes) = (self.goal.known_view.as_ref()?, &self.goal.topology.nodes);
-        let has_served = |name: &&str| {
-            self.servers
-                .iter()
-                .any(|it| it.name == *name && it.served_epoch > 0)
-        };
-        let names = nodes.iter().map(|node| node.name.as_str());
-        let is_in_foreign_views = |name: &&str| {
-            let mut foreign = self.goal.foreign_views.iter();
-            foreign.all(|view| view.index_of(name).is_some())
-        };
-        let has_grown = self.requirements().members < nodes.len()
-            || self.merged.is_forced && !self.goal.requirements.is_forced
-            || !names.clone().all(|name| is_in_foreign_views(&name));
-        let has_empty = !names.clone().all(|name| has_served(&name));
-        let mut remembered: Vec<_> = names
-            .filter(|name| known.index_of(name).is_some())
-            .collect();
-        remembered.sort_by_key(|name| !is_in_foreign_views(name));
-        let mut remembered = remembered.into_iter();
-        let survivor = remembered
-            .clone()
-            .find(has_served)
-            .filter(|_| has_grown || has_empty);
-        survivor.or(remembered.next().filter(|_| has_grown))
-    }
-
-    /// Returns ADOPT requests for the servers that are not members of `view`, so that they redirect
-    /// clients as retired nodes do (P10). Send the requests once the members serve the view.
-    pub fn referrals(&self, view: &View) -> Vec<(usize, Request)> {
-        let servers = self.servers.iter().enumerate();
-        let left_out = servers.filter(|(_, server)| view.index_of(&server.name).is_none());
-        left_out
-            .filter_map(|(index, it)| Some((index, adopt_under(view, it.status.nonce.as_ref()?))))
-            .collect()
     }
 
     /// Returns the indexes of the servers whose clocks keep this process from trusting its own (T4).

@@ -43,9 +43,10 @@ pub fn vouches_for(status: &NodeStatus, view: &View) -> bool {
 }
 
 /// Returns true if the server of the configured node `name` has served a view, but is not a member of
-/// `newest`. That shows even after a restart with its data.
+/// `newest`. That shows even after a restart with its data, and during a bootstrap.
 pub fn has_left(newest: &View, name: &str, status: &NodeStatus) -> bool {
-    status.serving.is_some() && newest.index_of(name).is_none()
+    let is_abandoned = QuarantineRecord::from_status(status).is_some_and(|it| it.is_abandoned());
+    (status.serving.is_some() || is_abandoned) && newest.index_of(name).is_none()
 }
 
 /// Returns the first member of `view` that the server [`identifies`] itself as.

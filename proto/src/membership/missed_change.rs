@@ -38,11 +38,11 @@ pub fn may_have_joined<'s>(
 /// servers.
 ///
 /// The members' time in quarantine says nothing about the locks that this server granted before it
-/// lost its data. A server that remembers having left the cluster is not included, and neither is a
-/// second address of an included server.
+/// lost its data. Even one that remembers its removal may have rejoined and forgotten that. A second
+/// address of an included server is left out.
 pub fn may_have_lost_locks(status: &NodeStatus, included: &[NodeStatus]) -> bool {
     let is_same = |other: &NodeStatus| other.incarnation == status.incarnation;
-    status.serving.is_none() && !included.iter().any(is_same)
+    status.served().is_none() && !included.iter().any(is_same)
 }
 
 /// Returns true if a member of either view serves `later`, which a bootstrap of the same cluster has

@@ -95,7 +95,7 @@ impl QuarantineRecord {
         }
     }
 
-    /// Creates the record for a node that a `force` with `requirements` leaves out. It names no members,
+    /// Creates the record for a node that is retired, or that a `force` leaves out. It names no members,
     /// so that no process mistakes the server for one of the remaining nodes (F2).
     pub fn abandoned(name: &str, requirements: Requirements) -> Self {
         Self::new(
@@ -142,7 +142,7 @@ impl QuarantineRecord {
         })
     }
 
-    /// Returns true if a `force` has [abandoned](Self::abandoned) the server.
+    /// Returns true if the record is that of an [abandoned](Self::abandoned) or retired node.
     pub fn is_abandoned(&self) -> bool {
         self.requirements.members == 0
     }

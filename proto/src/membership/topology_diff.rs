@@ -26,6 +26,14 @@ const CONFIGURED: Sides = Sides {
     with_addresses: false,
 };
 
+const OVERRIDDEN: Sides = Sides {
+    old: "in the stored view",
+    new: "now",
+    only_old: "was removed",
+    only_new: "was added",
+    with_addresses: false,
+};
+
 const CHANGE: Sides = Sides {
     old: "now",
     new: "after the change",
@@ -53,6 +61,11 @@ impl Topology {
 /// Describes how the `configured` topology differs from the `served` one.
 pub fn differences(served: &Topology, configured: &Topology) -> Vec<String> {
     CONFIGURED.compare(served, configured)
+}
+
+/// Describes what a bootstrap changed by starting `started` instead of the `stored` topology.
+pub fn overridden_settings(stored: &Topology, started: &Topology) -> Vec<String> {
+    OVERRIDDEN.compare(stored, started)
 }
 
 impl Sides {

@@ -29,7 +29,7 @@ use serde::Serialize;
 
 pub(crate) use self::advice::Advice;
 pub(crate) use self::clock_epoch::epoch_ahead_text;
-pub(crate) use self::state::State;
+pub(crate) use self::state::{State, shutdown_advice};
 use crate::output::{Exit, Failure};
 
 /// The reason why in-memory nodes cannot be inspected.

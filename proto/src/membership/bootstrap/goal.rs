@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use crate::membership::data_loss::OnDataLoss;
 use crate::membership::foreign_views::{Conflict, ForeignViews};
+use crate::membership::identity::has_left;
 use crate::membership::loss_waits::{restart_wait, view_lease_among};
 use crate::membership::missed_change::is_same_node;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
 use crate::membership::shortfall::Shortfall;
 use crate::membership::topology::{Node, PermitLimit, Topology};
 use crate::membership::view::View;
+use crate::node::message::NodeStatus;
 
 /// What a process wants to start, and what it knows about earlier locks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -27,6 +29,8 @@ pub struct Goal {
     pub known_view: Option<View>,
     /// The views with other cluster names that the goal [covers](Self::cover).
     pub foreign_views: Vec<View>,
+    /// The configured nodes, if they [may be newer](Self::cover_missed_change) than the known view.
+    pub configured_nodes: Vec<Node>,
 }
 
 impl Goal {
@@ -47,6 +51,7 @@ impl Goal {
             is_unused,
             known_view: None,
             foreign_views: Vec::new(),
+            configured_nodes: Vec::new(),
         }
     }
 
@@ -98,6 +103,19 @@ impl Goal {
         }
         self.requirements.wait = self.requirements.wait.max(foreign.wait());
         Ok(())
+    }
+
+    /// Makes a restart safe even if its view has missed a change to the `configured` nodes or permit
+    /// limits (T10).
+    pub fn cover_missed_change(&mut self, configured: &Topology) {
+        self.limit_permits(configured);
+        self.configured_nodes.clone_from(&configured.nodes);
+        if let Some(view) = &self.known_view {
+            // T3: a view with one node may have been followed by a view with several.
+            let view_lease = view_lease_among(configured.nodes.len(), view.longest_view_lease());
+            let wait = restart_wait(view, view.longest_ttl() + view_lease);
+            self.requirements.wait = self.requirements.wait.max(wait);
+        }
     }
 
     /// Lowers each number of permits to the `configured` one. Where the goal's view may be
@@ -211,12 +229,19 @@ impl Goal {
     }
 
     /// Returns the record for the server of the node `name`. Any process may finish a `force` whose
-    /// records all state its number of nodes (F2), so only this goal's nodes may match.
-    pub(super) fn record(&self, name: &str, mut required: Requirements) -> QuarantineRecord {
+    /// records all state its number of nodes (F2), so only this goal's nodes may match. The record of
+    /// a retired node keeps showing that it has left (T5).
+    pub(super) fn record(
+        &self,
+        name: &str,
+        status: &NodeStatus,
+        mut required: Requirements,
+    ) -> QuarantineRecord {
+        let is_retired = self.known_view.iter().any(|it| has_left(it, name, status));
+        if !self.includes(name) && (required.is_forced || is_retired) {
+            return QuarantineRecord::abandoned(name, required);
+        }
         if required.is_forced {
-            if !self.includes(name) {
-                return QuarantineRecord::abandoned(name, required);
-            }
             required.members = self.topology.nodes.len();
         }
         QuarantineRecord::new(name, required)
@@ -230,6 +255,7 @@ impl Goal {
             is_unused: false,
             known_view: Some(view.clone()),
             foreign_views: Vec::new(),
+            configured_nodes: Vec::new(),
         }
     }
 }

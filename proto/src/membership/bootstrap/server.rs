@@ -82,7 +82,17 @@ impl Server {
 
     /// Returns true if the server has this process's nonce with all of `required` in it.
     pub(super) fn is_claimed(&self, required: Requirements) -> bool {
-        let covers = |record: QuarantineRecord| record.requirements.covers(required);
+        let covers = |record: QuarantineRecord| {
+            let members = if record.is_abandoned() {
+                0
+            } else {
+                required.members
+            };
+            record.requirements.covers(Requirements {
+                members,
+                ..required
+            })
+        };
         self.is_own && !self.must_restart_wait && self.record().is_some_and(covers)
     }
 

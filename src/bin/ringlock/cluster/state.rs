@@ -6,7 +6,9 @@ use console::style;
 use ringlock::node::redis::inspect::EVICTION_CHOICES;
 use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::cluster_name::origin;
-use ringlock::proto::membership::identity::{identifies, identify, stored_view};
+use ringlock::proto::membership::identity::{
+    identifies, identify, names_redis_cluster, stored_view,
+};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::evictions::has_evicted_since_stamp;
 use ringlock::proto::node::message::NodeState;
@@ -236,7 +238,7 @@ fn state(
     let (state, reason) = match seen.status.standing() {
         NodeState::Serving(view) if is_out && Some(view) == known => (
             State::Retired,
-            "it was removed from the cluster and has recorded its removal: it can be shut down and removed from the configuration".into(),
+            format!("it was removed from the cluster and has recorded its removal: {}; remove it from the configuration", shutdown_advice(&report.node.server.address())),
         ),
         NodeState::Serving(view) if snapshot.is_in_other_cluster(seen) => (
             State::Foreign,
@@ -267,11 +269,26 @@ fn state(
         NodeState::Quarantined => (State::Quarantined, quarantined(left)),
         NodeState::Absent => (State::Absent, absent(seen, report.node.durable)),
     };
+    let is_outside = |stored: View| !stored.members().any(|it| report.matches_member(it));
     let reason = match &seen.refusal {
+        Some(refusal) if newest.is_none() && snapshot.stored_view().is_some_and(is_outside) => {
+            format!(
+                "{refusal}; it is not in the stored view, but blocks the bootstrap: if you know that it has left the cluster, remove it from the configuration"
+            )
+        }
         Some(refusal) => format!("{refusal}; {reason}"),
         None => reason,
     };
     (state, Some(reason))
+}
+
+/// Says whether the server of a removed node at `address` can be shut down.
+pub(crate) fn shutdown_advice(address: &str) -> &'static str {
+    if names_redis_cluster(address) {
+        "its hash tag is no longer used, but keep its server running while that owns hash slots"
+    } else {
+        "it can be shut down"
+    }
 }
 
 fn absent(seen: &Inspection<'_>, is_durable: bool) -> String {

@@ -58,14 +58,19 @@ impl ClusterSnapshot<'_> {
         wait.checked_sub(age)
     }
 
-    /// Returns the remaining wait of a bootstrap that has quarantined every member (T2).
+    /// Returns the remaining wait of a bootstrap that has quarantined every member (T2), and possibly
+    /// other configured nodes (T10).
     fn bootstrap_ends_in(&self) -> Option<Duration> {
         let stored = self.stored_view();
-        let is_member = |report: &&ServerReport<'_>| {
-            (stored.as_ref()).is_none_or(|view| view.members().any(|it| report.matches_member(it)))
+        let is_awaited = |report: &&ServerReport<'_>| {
+            self.status(&report.name)
+                .and_then(QuarantineRecord::from_status)
+                .is_some()
+                || (stored.as_ref())
+                    .is_none_or(|view| view.members().any(|it| report.matches_member(it)))
         };
         let (mut wait, mut waited) = (Duration::ZERO, Duration::MAX);
-        for report in self.server_reports.iter().filter(is_member) {
+        for report in self.server_reports.iter().filter(is_awaited) {
             let seen = report.seen.as_ref().ok()?;
             let record = QuarantineRecord::from_status(&seen.status)?;
             wait = wait.max(with_drift_margin(record.requirements.wait));

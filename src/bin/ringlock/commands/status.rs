@@ -182,14 +182,7 @@ pub(crate) async fn run(
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());
     let mut advice = snapshot.advice(config);
-    let conflict =
-        (snapshot.view.as_ref()).and_then(|it| key_prefix::conflict(config, it.topology()));
-    let steps = [
-        Vec::from_iter(conflict),
-        snapshot.unrecorded_moves(),
-        advice.lines(),
-    ]
-    .concat();
+    let steps = [warnings(config, &snapshot), advice.lines()].concat();
     for command in advice.next.iter_mut().chain(&mut advice.if_lost) {
         *command = source.qualify(command);
     }
@@ -232,6 +225,15 @@ pub(crate) async fn run(
     } else {
         ExitCode::SUCCESS
     })
+}
+
+/// Returns the differences between `config` and the view that can give a key two holders.
+fn warnings(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Vec<String> {
+    let view = snapshot.view.as_ref();
+    let conflict = view.and_then(|it| key_prefix::conflict(config, it.topology()));
+    let mut warnings = snapshot.unrecorded_moves();
+    warnings.extend(conflict.map(|it| format!("warning: {it}")));
+    warnings
 }
 
 fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
