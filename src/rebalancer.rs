@@ -111,8 +111,8 @@ pub struct Report {
     /// How long the change took.
     pub elapsed: Duration,
     /// The removed nodes, each with whether it acknowledged its removal. A node that did can be
-    /// shut down. A node that did not must be wiped before it comes back, if any client may still
-    /// use an older view.
+    /// shut down, unless its server owns hash slots of a Redis Cluster. A node that did not must be
+    /// wiped before it comes back, if any client may still use an older view.
     pub retired: Vec<(String, bool)>,
 }
 

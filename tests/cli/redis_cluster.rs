@@ -92,6 +92,9 @@ fn the_next_host_is_that_of_the_slot(testbed: &Testbed, cluster: &RedisCluster) 
     let [node, neighbour] = [0, 1].map(|primary| cluster.tags(primary).next().unwrap());
     let drained = testbed.run(&["drain", &node]);
     assert_eq!(drained.code, 0, "{drained:?}");
+    for text in [&drained.stdout, &testbed.run(&["status"]).stdout] {
+        assert!(text.contains("keep its server running"), "{text}");
+    }
     cluster.migrate(&node, 1, || {});
     let (_, next) = drained.stderr.split_once("bring it back: ").unwrap();
     let run = testbed.shell(next.split('`').nth(1).unwrap());

@@ -6,11 +6,12 @@ use std::time::Duration;
 use clap::Args;
 use ringlock::proto::membership::topology::Node;
 use ringlock::proto::membership::topology_diff::differences;
+use ringlock::proto::membership::view::View;
 use ringlock::rebalancer::{Progress, RebalanceError, Rebalancer, Report};
 use ringlock::{Config, Error, Router, ViewId, parse_duration};
 use serde::Serialize;
 
-use crate::cluster::key_prefix;
+use crate::cluster::{key_prefix, shutdown_advice};
 use crate::connection::connect;
 use crate::interrupts::Interrupts;
 use crate::node_text::NodeText;
@@ -56,8 +57,10 @@ struct ChangeReport {
 #[derive(Serialize)]
 struct Retired {
     node: String,
-    /// Whether the node has recorded its removal, so that it can be shut down or reused.
+    /// Whether the node has recorded its removal. In a Redis Cluster, its server may still be needed.
     may_be_switched_off: bool,
+    #[serde(skip)]
+    address: String,
 }
 
 /// The step that a new node needs in a configuration with durable nodes.
@@ -90,7 +93,7 @@ pub(crate) async fn run(
     drop(reporter);
     match done {
         Ok(report) => {
-            let mut report = ChangeReport::from(report);
+            let mut report = ChangeReport::new(report, &before);
             let view = router.view();
             // URLs have no settings, so assume that the routers' files matched the cluster.
             let configured = if config.has_only_seeds() {
@@ -137,10 +140,10 @@ impl ChangeReport {
             missing_nodes: Vec::new(),
         }
     }
-}
 
-impl From<Report> for ChangeReport {
-    fn from(report: Report) -> Self {
+    /// Creates the report for a change that began in the view `before`.
+    fn new(report: Report, before: &View) -> Self {
+        let address = |name: &str| Some(before.member(before.index_of(name)?).address.clone());
         let retired = report.retired.into_iter();
         Self {
             from: report.from.to_string(),
@@ -148,6 +151,7 @@ impl From<Report> for ChangeReport {
             elapsed_ms: u64::try_from(report.elapsed.as_millis()).unwrap_or(u64::MAX),
             retired: retired
                 .map(|(node, may_be_switched_off)| Retired {
+                    address: address(&node).unwrap_or_default(),
                     node,
                     may_be_switched_off,
                 })
@@ -164,7 +168,8 @@ fn human(reported: &ChangeReport) -> String {
     for retired in &reported.retired {
         let name = &retired.node;
         text += &if retired.may_be_switched_off {
-            format!("\nnode {name} was removed and has recorded its removal: it can be shut down")
+            let advice = shutdown_advice(&retired.address);
+            format!("\nnode {name} was removed and has recorded its removal: {advice}")
         } else {
             format!(
                 "\nnode {name} was removed but has not recorded its removal: empty it before any other use"

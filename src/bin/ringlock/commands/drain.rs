@@ -12,7 +12,8 @@ use crate::output::{Failure, Output};
 ///
 /// This plans and applies a membership change that removes the node and moves its keys to other
 /// nodes. When the command has finished, no lock depends on the node, so you can stop, upgrade or
-/// move it. `ringlock plan add` adds it back.
+/// move it. In a Redis Cluster, its server is still needed for the other hash slots that it owns.
+/// `ringlock plan add` adds the node back.
 ///
 /// To plan the removal now and apply it later, use `ringlock plan remove`.
 #[derive(Args, Debug)]
