@@ -94,25 +94,21 @@ pub(crate) const OUTDATED_COORDINATOR: Scenario = Scenario {
     ..RETIRED_URL
 };
 
-/// The retired server restarts empty, and that coordinator stores its view there. Later the member
-/// restarts empty too, and a process lists both servers.
+/// A former member has been in quarantine from the start. The current member restarts empty, and a
+/// process restarts the former one's view.
 pub(crate) const OUTDATED_QUARANTINE: Scenario = Scenario {
-    name: "an old quarantine under an outdated view",
-    attempts: [1, 1],
-    horizon: 2,
-    prompt: &[0, 1],
-    is_eager: true,
-    is_vote_brief: true,
+    name: "an old quarantine, an outdated view",
+    has_retired: false,
+    is_prepared: true,
     loss: Some(Loss::Wipe),
-    losses: 2,
-    losable: &[0, 1],
-    sources: &[Source::Urls(Plan {
-        nodes: (0, 2),
+    losable: &[0],
+    sources: &[Source::OutdatedView(Plan {
+        nodes: (1, 2),
         ..ONE_NODE
     })],
     claims: &[Claim::Exclusion],
     coverage: &[Seen::Granted, Seen::TakenOver, Seen::Moved],
-    ..OUTDATED_COORDINATOR
+    ..RETIRED_URL
 };
 
 /// The cluster has shrunk from three nodes to one, and all are empty. One process restarts the view
@@ -278,7 +274,6 @@ each_holds! {
     a_force_on_an_empty_node_breaks_no_claim: FORCED_WITHOUT_VIEW,
     a_loss_during_a_connect_breaks_no_claim: LOST_DURING_CONNECT,
     an_outdated_coordinator_breaks_no_claim: OUTDATED_COORDINATOR,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     an_outdated_quarantine_breaks_no_claim: OUTDATED_QUARANTINE,
     an_outdated_rival_breaks_no_claim: OUTDATED_RIVAL,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]

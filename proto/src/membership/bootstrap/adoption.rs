@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 
 use super::Bootstrap;
-use crate::membership::identity::is_same_server;
 use crate::membership::requests::adopt_under;
 use crate::membership::topology::Node;
 use crate::membership::view::View;
@@ -17,9 +16,8 @@ struct NeededBy {
     recorded_force: bool,
     /// The bootstraps of all foreign views (T11).
     foreign_views: bool,
-    /// The bootstrap of a later view that the configuration describes (T10). The node matches
-    /// a configured one by address, and by name.
-    configured_view: (bool, bool),
+    /// The bootstrap of a later view that the configuration describes (T10).
+    configured_view: bool,
     /// A `force` that has not written its record yet.
     unseen_force: bool,
 }
@@ -44,15 +42,12 @@ impl Bootstrap {
 
     fn needed_by(&self, node: &Node) -> NeededBy {
         let mut servers = self.servers.iter();
-        let has_served = servers.any(|it| it.name == node.name && it.served_epoch > 0);
+        let has_served = servers.any(|it| it.name == node.name && it.remembers_serving());
         let (foreign, configured) = (&self.goal.foreign_views, &self.goal.configured_nodes);
         NeededBy {
             recorded_force: has_served && self.has_seen_force(),
             foreign_views: foreign.iter().all(|it| it.index_of(&node.name).is_some()),
-            configured_view: (
-                configured.iter().any(|it| is_same_server(it, node)),
-                configured.iter().any(|it| it.name == node.name),
-            ),
+            configured_view: configured.iter().any(|it| it.name == node.name),
             unseen_force: has_served,
         }
     }

@@ -35,7 +35,7 @@ pub(super) struct Server {
     pub(super) status: NodeStatus,
     /// When `status` was first seen. A quarantined server has granted nothing since then.
     pub(super) unchanged_since: Instant,
-    /// The highest epoch that the server remembers having served or accepted.
+    /// The highest epoch that the server is known to have served or accepted, even before a data loss.
     pub(super) served_epoch: u32,
     pub(super) is_vote_checked: bool,
     /// Whether `status` has this process's nonce.
@@ -70,6 +70,11 @@ impl Server {
 
     pub(super) fn is_own(&self) -> bool {
         self.is_own
+    }
+
+    /// Returns true if the server still has data from a view that it served.
+    pub(super) fn remembers_serving(&self) -> bool {
+        self.history.is_some_and(|(_, it)| it.prior.epoch > 0)
     }
 
     pub(super) fn record(&self) -> Option<QuarantineRecord> {

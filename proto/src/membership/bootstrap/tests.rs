@@ -413,3 +413,21 @@ fn a_file_that_finishes_a_force_keeps_the_permits_and_max_ttl() {
     assert_eq!(view.topology().max_ttl(), secs(60));
     assert_eq!((view.cluster(), view.len()), (lost.cluster(), 1));
 }
+
+#[test]
+fn a_server_that_is_emptied_during_the_wait_does_not_adopt_first() {
+    let mut servers = Servers::new(3);
+    let (view, _) = servers.complete(first(3, 30));
+    servers.tables[1] = LockTable::new("run-2");
+    servers.tables[2].restart("run-2");
+    let mut goal = Goal::restart(&view, secs(30));
+    let mut tunneled = topology(3, 30);
+    tunneled.nodes[2].address = "redis://127.0.0.1:7000".into();
+    goal.cover_missed_change(&tunneled);
+    let mut bootstrap = servers.begin(goal);
+    servers.run(&mut bootstrap);
+    assert_eq!(bootstrap.adopts_first(), Some("a"));
+    servers.tables[0] = LockTable::new("run-2");
+    servers.run(&mut bootstrap);
+    assert_eq!(bootstrap.adopts_first(), Some("c"));
+}
