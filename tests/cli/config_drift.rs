@@ -1,6 +1,8 @@
 //! Drift between a running cluster's stored settings and the config file.
 
+use ringlock::Config;
 use ringlock_test_support::RedisServer;
+use ringlock_test_support::proxy::{Mode, Proxy};
 use rustix::process::Signal;
 
 use crate::membership::SHORT;
@@ -13,7 +15,7 @@ const BILLING: &str = "[[override]]\nprefix = \"billing/\"\nreplicas = 3\n";
 
 impl Testbed {
     /// Appends to the file.
-    fn append(&self, text: &str) {
+    pub(crate) fn append(&self, text: &str) {
         let file = std::fs::read_to_string(self.file()).unwrap();
         std::fs::write(self.file(), file + text).unwrap();
     }
@@ -239,4 +241,39 @@ fn a_force_by_url_reports_only_what_it_changed() {
         serde_json::json!(expected),
         "{run:?}"
     );
+}
+
+#[test]
+fn a_url_list_may_keep_the_url_of_a_replaced_or_moved_node() {
+    for is_moved in [false, true] {
+        let testbed = Testbed::new(3, 1);
+        let urls = testbed.urls();
+        let old = Proxy::in_mode(testbed.servers[0].socket(), Mode::Pass);
+        let list = [old.url(), urls[1].clone()];
+        // A cluster with the node names of a URL list, but with short times.
+        let name = Config::from_addresses(&list[0], "the test")
+            .unwrap()
+            .nodes
+            .remove(0)
+            .name;
+        testbed.configure(&list, 1, SHORT);
+        let file = std::fs::read_to_string(testbed.file()).unwrap();
+        std::fs::write(testbed.file(), file.replace("\"a\"", &format!("{name:?}"))).unwrap();
+        succeed(&testbed, "ringlock init --now");
+        if is_moved {
+            change(&testbed, &format!("move {name} --url {}", urls[0]));
+        } else {
+            change(
+                &testbed,
+                &format!("replace {name} --by c --url {}", urls[2]),
+            );
+        }
+        old.set(Mode::Cut);
+        let new_url = &urls[if is_moved { 0 } else { 2 }];
+        for list in [list.join(","), format!("{},{new_url}", list.join(","))] {
+            for command in ["resume", "abort", "plan max-ttl 2s"] {
+                succeed(&testbed, &format!("ringlock --nodes {list} {command}"));
+            }
+        }
+    }
 }

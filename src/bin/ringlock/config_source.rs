@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringlock::proto::escape::shell_quote;
+use ringlock::proto::membership::identity::member_at;
 use ringlock::proto::membership::topology::Topology;
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, NodeConfig, OnDataLoss};
@@ -293,7 +294,12 @@ fn config_from_view(
             let own = own.and_then(|report| report.seen.as_ref().ok()?.status.nonce.as_ref());
             seed.server.address() == member.address || (own.is_some() && own == nonce)
         };
-        let mut node = match others.iter().position(is_member) {
+        // As in a router, a URL that gives the member's name is otherwise an alias (C11).
+        let is_alias = |(node, seed): &(&NodeConfig, &Node)| {
+            node.name == member.name && member_at(view, &seed.server.address()).is_none()
+        };
+        let found = others.iter().position(is_member);
+        let mut node = match found.or_else(|| others.iter().position(is_alias)) {
             Some(index) => others.remove(index).0.clone(),
             None => config.reach_at(&member.name, &member.address),
         };
@@ -303,10 +309,28 @@ fn config_from_view(
         node
     });
     let nodes: Vec<NodeConfig> = members.collect();
-    let others = others.into_iter().map(|(node, _)| node.clone());
+    let others = others
+        .into_iter()
+        .map(|(node, seed)| non_member(node, seed, topology));
     let mut served = with_settings(key_prefix::adopted(config, topology), topology);
     served.nodes = nodes.into_iter().chain(others).collect();
     served
+}
+
+/// Returns the entry for a listed server outside `topology`. Its name is its host and port, which a
+/// member can have inherited: as its name after a move, or as its anchor after a replacement.
+fn non_member(node: &NodeConfig, seed: &Node, topology: &Topology) -> NodeConfig {
+    let mut node = node.clone();
+    let members = &topology.nodes;
+    if members.iter().any(|it| it.name == node.name) {
+        node.name = seed.server.address();
+    } else if members
+        .iter()
+        .any(|it| it.anchor.as_ref() == Some(&node.name))
+    {
+        node.anchor = Some(seed.server.address());
+    }
+    node
 }
 
 fn with_settings(mut config: Config, topology: &Topology) -> Config {
