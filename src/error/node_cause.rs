@@ -179,7 +179,7 @@ impl fmt::Display for KeptOut {
                 "lost its data, and will be readmitted when most nodes of the cluster answer",
             ),
             Self::StartsAnew { remaining: None } => f.write_str(
-                "half or more of the nodes lost their data: the cluster is about to be bootstrapped",
+                "half or more of the nodes lost their data: the cluster is being bootstrapped",
             ),
             Self::StartsAnew {
                 remaining: Some(span),
@@ -197,7 +197,9 @@ impl fmt::Display for KeptOut {
                 f,
                 "cannot serve, because the server of node {node} refuses ringlock's writes: {error}"
             ),
-            Self::NeedsForce { reason } => write!(f, "half or more of the nodes lost their data and {reason}"),
+            Self::NeedsForce { reason } => {
+                write!(f, "half or more of the nodes lost their data and {reason}")
+            }
         }
     }
 }

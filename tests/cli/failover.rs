@@ -148,6 +148,16 @@ fn the_lag_must_be_below_the_node_timeout_of_a_redis_cluster() {
 }
 
 #[test]
+fn doctor_fails_a_durable_node_in_a_redis_cluster() {
+    let cluster = RedisCluster::start(Edition::System);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
+    testbed.configure(&[cluster.url(&cluster.tags(0).next().unwrap())], 1, "");
+    testbed.append("durable = true\n");
+    let (human, _) = testbed.both(&["doctor"], 4);
+    assert!(human.contains("routers ignore durable = true"), "{human}");
+}
+
+#[test]
 fn readmit_waits_for_a_server_that_has_no_replica_yet() {
     let mut testbed = Testbed::with_times(3, 3, 1, SHORT);
     testbed.servers[0].restart();

@@ -90,6 +90,11 @@ pub fn names_redis_cluster(address: &str) -> bool {
     address.contains("+cluster://")
 }
 
+/// Returns true if `address` follows failovers, so that its node is never treated as durable (C9).
+pub fn follows_failovers(address: &str) -> bool {
+    names_sentinels(address) || names_redis_cluster(address)
+}
+
 /// Returns true if a restart keeps the `stored` address of a node, although the configuration has
 /// another one. `in_use` is the address at which the process reaches the node (C11).
 pub fn keeps_address(stored: &str, in_use: &str) -> bool {

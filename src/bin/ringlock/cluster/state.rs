@@ -7,7 +7,7 @@ use ringlock::node::redis::inspect::EVICTION_CHOICES;
 use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::cluster_name::origin;
 use ringlock::proto::membership::identity::{
-    identifies, identify, names_redis_cluster, stored_view,
+    follows_failovers, identifies, identify, names_redis_cluster, stored_view,
 };
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::evictions::has_evicted_since_stamp;
@@ -15,7 +15,7 @@ use ringlock::proto::node::message::NodeState;
 use ringlock::{NodeError, NodeErrorKind};
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Inspection, ServerReport};
+use super::{ClusterSnapshot, Inspection, Node, ServerReport};
 use crate::output::{printable, span};
 
 /// The state of a node.
@@ -267,7 +267,7 @@ fn state(
         ),
         NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(name, left)),
         NodeState::Quarantined => (State::Quarantined, quarantined(left)),
-        NodeState::Absent => (State::Absent, absent(seen, report.node.durable)),
+        NodeState::Absent => (State::Absent, absent(seen, report.node)),
     };
     let is_outside = |stored: View| !stored.members().any(|it| report.matches_member(it));
     let reason = match &seen.refusal {
@@ -291,7 +291,8 @@ pub(crate) fn shutdown_advice(address: &str) -> &'static str {
     }
 }
 
-fn absent(seen: &Inspection<'_>, is_durable: bool) -> String {
+fn absent(seen: &Inspection<'_>, node: &Node) -> String {
+    let is_durable = node.durable && !follows_failovers(&node.server.address());
     if seen.status.nonce.is_none() {
         "it has no state: it is new, or lost its data".into()
     } else if has_evicted_since_stamp(&seen.status) {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ringlock::node::redis::inspect::{Inspector, Server};
-use ringlock::proto::membership::identity::names_redis_cluster;
+use ringlock::proto::membership::identity::{follows_failovers, names_redis_cluster};
 use ringlock::{Config, NodeErrorKind};
 
 use crate::checklist::Report;
@@ -103,10 +103,11 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
         };
         identity(name, seen, report);
         clock(name, seen, report);
+        let address = server_report.node.server.address();
         if server_report.node.durable {
-            durable(name, seen, report).await;
+            durable(name, &address, seen, report).await;
         }
-        if names_redis_cluster(&server_report.node.server.address()) {
+        if names_redis_cluster(&address) {
             coverage(name, seen, report).await;
         }
         match seen.inspector.load_scripts().await {
@@ -127,6 +128,12 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
                     report.fail("writes", Some(name), denial.to_string(), remedy);
                 }
             },
+            Err(error)
+                if error.kind() == NodeErrorKind::NotReady && names_redis_cluster(&address) =>
+            {
+                let remedy = "wait until the Redis Cluster serves the slot; before you cancel or repair a migration, see \"Redis Cluster\" in the guide's chapter on servers";
+                report.fail("writes", Some(name), error.to_string(), remedy);
+            }
             Err(error) => {
                 let remedy = "let the server accept writes, and allow the user the commands that the guide lists under servers";
                 report.fail("writes", Some(name), error.to_string(), remedy);
@@ -212,7 +219,12 @@ fn clock(name: &str, seen: &Inspection<'_>, report: &mut Report) {
 }
 
 /// Checks that the server's persistence settings justify `durable = true`.
-async fn durable(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
+async fn durable(name: &str, address: &str, seen: &mut Inspection<'_>, report: &mut Report) {
+    if follows_failovers(address) {
+        let detail = "routers ignore durable = true for a Sentinel or Redis Cluster URL, which can lead to a promoted replica: a restart counts as a data loss";
+        let remedy = "remove the durable setting, or use a standalone server at its own address";
+        return report.fail("durable", Some(name), detail, remedy);
+    }
     let remedy = "set appendonly yes, appendfsync always and maxmemory-policy noeviction, and run the server without replicas; or remove the durable setting";
     if let Err(reason) = seen.facts.check_durable() {
         report.fail("durable", Some(name), reason, remedy);
