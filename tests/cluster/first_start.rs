@@ -184,3 +184,24 @@ async fn a_process_that_knows_the_cluster_is_not_overtaken() {
 async fn nonce(node: &TestNode) -> Option<Nonce> {
     node::status(&*node::direct(node)).await.nonce
 }
+
+#[tokio::test]
+async fn a_server_that_was_cleared_key_by_key_waits_however_it_granted_locks() {
+    let durable = ["--appendonly", "yes", "--appendfsync", "always"];
+    let connect = async |server: &RedisServer| {
+        let builder = builder(&[server], ms(300)).init(Init::Now);
+        let builder = builder.configure(|config| config.nodes[0].durable = true);
+        builder.connect().await.unwrap().shutdown().await;
+    };
+    // Neither server grants a lock. The first adopts a view, and the second is only restamped.
+    let mut servers = [(); 2].map(|()| RedisServer::start_with(&durable));
+    connect(&servers[1]).await;
+    servers[1].restart();
+    for server in &servers {
+        connect(server).await;
+        up_for(server, 2).await;
+        let keys: Vec<String> = redis::Cmd::keys("*").query(&mut server.client()).unwrap();
+        redis::Cmd::del(keys).exec(&mut server.client()).unwrap();
+        assert!(wait(builder(&[server], ms(300))).await.is_some());
+    }
+}

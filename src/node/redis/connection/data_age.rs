@@ -92,7 +92,8 @@ fn from_info(identity: &Identity, counts: &[u8]) -> Option<Duration> {
     // A Redis that flushes in the background does not count the command if its client has left by
     // the end. The freed values are the only trace.
     let has_freed = || !is_zero("lazyfreed_objects") || !is_zero("lazyfree_pending_objects");
-    // Clearing a cache key by key deletes ringlock's state too. Every grant runs HINCRBY.
+    // Clearing a cache key by key deletes ringlock's state too. A server that has served
+    // since its start has run HINCRBY, in ADOPT or RESTAMP.
     let may_be_cleared = has_run(counts, "hincrby") && !has_run_none(counts, &LISTS_KEYS);
     let may_have_forgotten = !is_zero("evicted_keys")
         || identity.was_replica() != Some(false)
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_granted_locks_and_listed_keys_may_have_been_cleared() {
+    fn a_server_that_served_and_listed_keys_may_have_been_cleared() {
         let shows = |names: &[&str]| {
             let line = |name| format!("cmdstat_{name}:calls=1,usec=9\r\n");
             let counts = String::from(COUNTS) + &names.iter().map(line).collect::<String>();

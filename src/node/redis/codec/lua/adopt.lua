@@ -20,6 +20,8 @@ if tonumber(member[3] or -1) < tonumber(ARGV[1]) then
     redis.call('HSET', KEYS[2], 'admitted', string.format('%.0f', now))
   end
   redis.call('HSET', KEYS[2], 'epoch', ARGV[1], 'doc', ARGV[3])
+  -- Leaves a trace in the command statistics that outlasts the deletion of all keys (T8).
+  redis.pcall('HINCRBY', KEYS[2], 'epoch', 0)
   redis.call('HDEL', KEYS[2], 'since', 'promised', 'ballot', 'next', 'next_doc')
   -- Counters start afresh: the epoch leads the fence.
   redis.call('DEL', KEYS[3])

@@ -9,6 +9,8 @@ end
 redis.call('HSET', KEYS[2], 'inc', ARGV[2])
 redis.call('HDEL', KEYS[2], 'evicted')
 if member[3] then
+  -- As in ADOPT: a restart has reset the command statistics.
+  redis.pcall('HINCRBY', KEYS[2], 'epoch', 0)
   local time = redis.call('TIME')
   local now = time[1] * 1000 + math.floor(time[2] / 1000)
   redis.call('HSET', KEYS[2], 'admitted', string.format('%.0f', now))
