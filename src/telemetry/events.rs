@@ -278,7 +278,7 @@ pub(crate) fn locked_out(view: ViewId, cause: &NodeCause) {
 pub(crate) fn mismatch(view: ViewId, differences: &str) {
     warn!(target: VIEW, event = "mismatch", %view, differences = %Plain(differences), "the cluster's topology differs from the configuration: using the cluster's");
     notice::print_without_subscriber(&Plain(format_args!(
-        "the cluster's topology differs from the configuration and overrides it: {differences}"
+        "the cluster's topology differs from the configuration and overrides it (except for a key prefix): {differences}"
     )));
 }
 

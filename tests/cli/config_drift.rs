@@ -277,3 +277,17 @@ fn a_url_list_may_keep_the_url_of_a_replaced_or_moved_node() {
         }
     }
 }
+
+#[test]
+fn doctor_warns_of_a_node_name_that_the_cluster_does_not_have() {
+    let testbed = Testbed::new(1, 1);
+    succeed(
+        &testbed,
+        &format!("ringlock --nodes {} init --now", testbed.urls()[0]),
+    );
+    let (human, _) = testbed.both(&["doctor"], 0);
+    assert!(
+        human.contains("the configuration calls this node a"),
+        "{human}"
+    );
+}

@@ -139,7 +139,7 @@ fn the_lag_must_be_below_the_node_timeout_of_a_redis_cluster() {
     let primary = cluster.server(0);
     assert_warns(&testbed, "a: min-replicas-to-write is 0, not 1");
     limit_writes(primary, 1, 10);
-    for (timeout, verdict) in [(10_000, "warn"), (15_000, "ok")] {
+    for (timeout, verdict) in [(11_900, "warn"), (12_000, "ok")] {
         let mut config = redis::cmd("CONFIG");
         config.arg(("SET", "cluster-node-timeout", timeout));
         config.exec(&mut primary.client()).unwrap();

@@ -90,6 +90,11 @@ fn one_primary_may_be_lost(testbed: &Testbed, cluster: &RedisCluster, propose: &
 /// the nodes that are there.
 fn the_next_host_is_that_of_the_slot(testbed: &Testbed, cluster: &RedisCluster) {
     let [node, neighbour] = [0, 1].map(|primary| cluster.tags(primary).next().unwrap());
+    let plan = testbed.run(&["plan", "remove", &node]);
+    assert!(
+        plan.stderr.contains("safe order") && !plan.stderr.contains("shut down"),
+        "{plan:?}"
+    );
     let drained = testbed.run(&["drain", &node]);
     assert_eq!(drained.code, 0, "{drained:?}");
     for text in [&drained.stdout, &testbed.run(&["status"]).stdout] {

@@ -18,6 +18,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use crate::membership::data_loss::OnDataLoss;
+use crate::membership::identity::names_redis_cluster;
 use crate::membership::shortfall::Shortfall;
 use crate::membership::topology::{Layout, Node, Override, PermitLimit, Topology};
 
@@ -62,7 +63,9 @@ impl ChangeOrder {
         let last = from.nodes.iter().filter_map(|old| {
             let Node { name, address, .. } = old;
             match find_node(to, name) {
-                None => Some(format!("shut down the server of node {name}")),
+                // The server of a hash tag owns other slots too.
+                _ if names_redis_cluster(address) => None,
+                None => Some(format!("shut down the server of node {name}, {address}")),
                 Some(new) => (new.address != *address)
                     .then(|| format!("close the old address of node {name}, {address}, unless the new one leads there (as sentinels or a proxy may); first restart any process that was started with the old address after the apply")),
             }

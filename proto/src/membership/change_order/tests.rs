@@ -80,7 +80,7 @@ fn each_change_has_its_order() {
     );
     check(
         replace_d,
-        r#"APPLY | remove [[node]] "d" | add [[node]] with name = "e", url = "memory://e", anchor = "d" | shut down the server of node d"#,
+        r#"APPLY | remove [[node]] "d" | add [[node]] with name = "e", url = "memory://e", anchor = "d" | shut down the server of node d, memory://d"#,
     );
     check(
         |to| set_hosts(to, "1124"),
@@ -109,7 +109,7 @@ fn another_login_goes_first_and_refusals_pause() {
         r#"remove [[node]] "d""#,
         r#"[[node]] "e": set anchor = "d""#,
         r#"[router]: set on_mismatch = "refuse""#,
-        "shut down the server of node d",
+        "shut down the server of node d, memory://d",
     ];
     assert_eq!(steps(&deployment, replace_d), expected.join(" | "));
     assert_eq!(steps(&deployment, |_| {}), "APPLY");

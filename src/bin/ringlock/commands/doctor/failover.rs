@@ -23,7 +23,10 @@ const MAX_LAG: &str = "min-replicas-max-lag";
 const DOWN_AFTER: &str = "down-after-milliseconds";
 const NODE_TIMEOUT: &str = "cluster-node-timeout";
 
-const REMEDY: &str = "on each primary and its replicas, set min-replicas-to-write to the number of replicas, and min-replicas-max-lag (seconds, not 0) below the failover delay (Sentinel: down-after-milliseconds; Redis Cluster: cluster-node-timeout); a node then grants nothing while a replica is missing. Or use three or more servers without failover. Until then, a sentinel user needs SENTINEL MASTER and SENTINEL REPLICAS, or a failover is unsafe even without a partition";
+/// A primary measures the lag in whole seconds, and checks it once per second.
+const LAG_MARGIN: Duration = Duration::from_secs(2);
+
+const REMEDY: &str = "on each primary and its replicas, set min-replicas-to-write to the number of replicas, and min-replicas-max-lag (seconds, not 0) at least 2 s below the failover delay (Sentinel: down-after-milliseconds; Redis Cluster: cluster-node-timeout); a node then grants nothing while a replica is missing. Or use three or more servers without failover. Until then, a sentinel user needs SENTINEL MASTER and SENTINEL REPLICAS, or a failover is unsafe even without a partition";
 
 pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Report) {
     let (mut replicated, mut unprotected) = (Vec::new(), Vec::new());
@@ -65,7 +68,7 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         report.warn(CHECK, None, detail, data_loss::CONTINUE_REMEDY);
     } else if exposed == 0 {
         let detail = format!(
-            "a primary that is cut off stops writing after {MAX_LAG}, which must be below the failover delay; one that resumes after a freeze may still grant locks for a second"
+            "a primary that is cut off stops writing after {MAX_LAG}, which must be at least 2 s below the failover delay; one that resumes after a freeze may still grant locks for a second"
         );
         report.ok(CHECK, None, detail);
     } else if 2 * can_fail_over < members {
@@ -165,7 +168,7 @@ async fn check_settings(seen: &mut Inspection<'_>, server: &Server) -> Result<()
         // Other servers do not know their failover delay.
         return Ok(());
     };
-    if Duration::from_secs(max_lag) >= delay {
+    if Duration::from_secs(max_lag).saturating_add(LAG_MARGIN) > delay {
         let millis = delay.as_millis();
         return Err(format!(
             "{MAX_LAG} is {max_lag} s, but {setting} is {millis} ms"

@@ -22,6 +22,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
             State::Serving | State::Settling => {
                 report.ok("view", name, view.id().to_string());
                 address(view, server_report, report);
+                node_name(config, server_report, report);
             }
             State::Behind => report.warn("view", name, reason, "connect any router"),
             State::Sealed => report.fail("view", name, "it is sealed", reason),
@@ -118,6 +119,22 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
         }
 }
 
+/// Warns if the file has a node under another name than the view. Commands accept only the view's.
+fn node_name(config: &Config, server_report: &ServerReport<'_>, report: &mut Report) {
+    let (name, configured) = (&*server_report.name, &*server_report.node.name);
+    if name != configured && !config.has_only_seeds() {
+        let detail = format!(
+            "the configuration calls this node {configured}, a name that commands such as `seal` do not accept"
+        );
+        report.warn(
+            "name",
+            Some(name),
+            detail,
+            "use the cluster's name for it in the configuration",
+        );
+    }
+}
+
 /// Warns if a node was reached at an address other than the one in the view.
 fn address(view: &View, server_report: &ServerReport<'_>, report: &mut Report) {
     let (name, configured) = (&*server_report.name, server_report.node.server.address());
@@ -127,7 +144,7 @@ fn address(view: &View, server_report: &ServerReport<'_>, report: &mut Report) {
             "the cluster has this node at {}, not at {configured}: after a failover or a data loss, a process with this address needs to reach the cluster's address for the node",
             member.address
         );
-        let remedy = "if the node has moved, run `ringlock plan move` and `ringlock apply`; behind a tunnel or NAT, keep a router running that uses the cluster's address";
+        let remedy = "if the cluster's address is the newer one, update the configuration; if the node has moved since, run `ringlock plan move` and `ringlock apply`; behind a tunnel or NAT, keep a router running that uses the cluster's address";
         report.warn("address", Some(name), detail, remedy);
     }
 }
