@@ -7,7 +7,7 @@ use crate::clock;
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome, RETRY_DELAY};
 use crate::cluster::config_check;
 use crate::cluster::driver;
-use crate::cluster::names::names_in;
+use crate::cluster::names::{check_one_server_per_member, names_in};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::recheck::restamp_delay;
@@ -326,6 +326,7 @@ async fn join(
             known = stored;
             continue;
         }
+        check_one_server_per_member(&known, snapshot, seeds)?;
         return join_latest(options, known, snapshot, seeds, registry).await;
     }
 }

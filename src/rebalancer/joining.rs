@@ -89,7 +89,7 @@ pub(super) fn member_of_other_cluster(name: &str, view: ViewId) -> RebalanceErro
     RebalanceError::Newcomer {
         name: name.into(),
         reason: format!(
-            "it is a member of another cluster (view {view}): empty it first, or give this cluster another namespace"
+            "it is a member of another cluster (view {view}), or a copy of a member, such as a promoted replica: choose another server, or empty this one if no process uses it"
         ),
     }
 }

@@ -257,3 +257,43 @@ fn doctor_warns_of_any_failover_in_a_cluster_that_continues_after_a_data_loss() 
     succeed(&testbed, "ringlock init");
     assert_eq!(check(&testbed)["verdict"], "warn");
 }
+
+#[test]
+fn a_list_with_the_old_and_the_new_server_of_a_node_creates_no_second_cluster() {
+    let (primary, replicas) = replicated(1);
+    let mut testbed = Testbed::from_servers(vec![primary], 1);
+    let (old, new) = (testbed.servers[0].url(), replicas[0].url());
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    succeed(&testbed, "ringlock init --now");
+    until("the replica has the view", || {
+        redis::Cmd::exists("ringlock!id")
+            .query(&mut replicas[0].client())
+            .unwrap()
+    });
+    testbed.servers[0].kill();
+    let mut promote = redis::cmd("REPLICAOF");
+    promote
+        .arg(&["NO", "ONE"])
+        .exec(&mut replicas[0].client())
+        .unwrap();
+    let (human, _) = testbed.both(&["doctor", "--nodes", &new], 4);
+    assert!(
+        human.contains("readmit") && !human.contains("empty server"),
+        "{human}"
+    );
+    // With another `on_data_loss` in the file, the stored view applies and keeps the old address.
+    let settings = format!("{SHORT}\non_data_loss = \"continue\"");
+    testbed.configure(std::slice::from_ref(&new), 1, &settings);
+    succeed(&testbed, "ringlock exec k -- true");
+
+    testbed.servers[0].restart();
+    testbed.servers[0].flush();
+    testbed.configure(&[old, new], 1, SHORT);
+    for command in ["exec k -- true", "init", "readmit --wait"] {
+        let run = testbed.shell(&format!("ringlock {command}"));
+        assert!(
+            run.code == 3 && run.stderr.contains("it has the state of node a"),
+            "{run:?}"
+        );
+    }
+}

@@ -55,6 +55,23 @@ pub fn identify(view: &View, status: &NodeStatus) -> Option<NodeIndex> {
     members.find(|&node| identifies(view, node, status))
 }
 
+/// Returns the member whose state is on the server of a configured node outside `view`, although the
+/// process does not reach that server as the member. A bootstrap would leave it running (C11).
+///
+/// `status` is that server's reply, and `member_status` returns a member's by name.
+pub fn moved_member<'s>(
+    view: &View,
+    (name, address): (&str, &str),
+    status: &NodeStatus,
+    member_status: impl Fn(&str) -> Option<&'s NodeStatus>,
+) -> Option<NodeIndex> {
+    let node = identify(view, status).filter(|_| view.index_of(name).is_none())?;
+    let member = view.member(node);
+    let is_reached = member.address == address
+        || member_status(&member.name).is_some_and(|it| it.incarnation == status.incarnation);
+    (!is_reached).then_some(node)
+}
+
 /// Returns the member of `view` at `address`, if there is exactly one.
 pub fn member_at(view: &View, address: &str) -> Option<NodeIndex> {
     let mut members = view

@@ -141,8 +141,9 @@ impl Cluster {
         let mut server_reports = inspect_all(&self.configured).await;
         for others in &self.others {
             let view = newest(&server_reports).or_else(|| stored.clone());
-            view.iter()
-                .for_each(|view| names::adopt_cluster_names(view, &mut server_reports));
+            if let Some(known) = view.clone().or_else(|| newest_stored(&server_reports)) {
+                names::adopt_cluster_names(&known, &mut server_reports);
+            }
             let missing = self.missing(view.as_ref(), &server_reports)?;
             if missing.is_empty() {
                 break;

@@ -76,7 +76,7 @@ impl Advice {
                 "a force has begun: keep the abandoned nodes down, and start any others; if the command is no longer running, repeat it; only if every unreachable node is permanently lost".into()
             } else {
                 format!(
-                    "start {}, with or without data, or an empty server at the same address (a node that a force has abandoned must be emptied first); only if that is impossible, and the servers never return with their data",
+                    "start {}, with or without data, or an empty server at the same address (a node that a force has abandoned must be emptied first; if a node now runs elsewhere, such as on a promoted replica, correct its url instead); only if that is impossible, and the servers never return with their data",
                     self.lost.join(", ")
                 )
             };

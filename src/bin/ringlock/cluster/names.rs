@@ -2,7 +2,7 @@
 //! names, and a file written later may use different ones.
 
 use ringlock::Config;
-use ringlock::proto::membership::identity::member_at;
+use ringlock::proto::membership::identity::{identify, member_at};
 use ringlock::proto::membership::shortfall::Shortfall;
 use ringlock::proto::membership::view::View;
 
@@ -18,14 +18,20 @@ pub(super) fn adopt_cluster_names(view: &View, server_reports: &mut [ServerRepor
             report.name.clone_from(&view.member(node).name);
         }
     }
-    let taken: Vec<_> = server_reports
+    let mut taken: Vec<_> = server_reports
         .iter()
         .filter_map(|it| view.index_of(&it.name))
         .collect();
     for report in server_reports.iter_mut().filter(is_stranger) {
-        if let Some(node) = member_at(view, &report.node.server.address())
+        let identified = report
+            .seen
+            .as_ref()
+            .ok()
+            .and_then(|it| identify(view, &it.status));
+        if let Some(node) = identified.or_else(|| member_at(view, &report.node.server.address()))
             && !taken.contains(&node)
         {
+            taken.push(node);
             report.name.clone_from(&view.member(node).name);
         }
     }

@@ -100,15 +100,18 @@ impl ClusterSnapshot<'_> {
         else {
             return false;
         };
+        let identity = identify(&own, &seen.status);
         let has_moved = |node| {
             let mut reports = self.server_reports.iter();
-            reports.any(|it| {
-                let serving = it.seen.as_ref().ok().and_then(Inspection::serving);
-                it.node.server.address() == own.member(node).address && serving == Some(view.id())
-            })
+            identity != Some(node)
+                && reports.any(|it| {
+                    let serving = it.seen.as_ref().ok().and_then(Inspection::serving);
+                    it.node.server.address() == own.member(node).address
+                        && serving == Some(view.id())
+                })
         };
         own.cluster() != view.cluster()
-            && identify(&own, &seen.status).is_some()
+            && identity.is_some()
             && !(origin(own.cluster()) == origin(view.cluster()) && own.has_majority(has_moved))
     }
 

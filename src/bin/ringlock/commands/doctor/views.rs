@@ -95,7 +95,7 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
                 "view",
                 None,
                 format!("no configured node serves a view, and the stored view has other members: {unlisted}"),
-                "list those nodes and start them; for one that is permanently lost, start an empty server at its address, or see `ringlock force --help`",
+                "list those nodes and start them; for one that is permanently lost and does not run elsewhere, start an empty server at its address, or see `ringlock force --help`",
             ),
             Init::Never => report.fail(
                 "view",
