@@ -20,7 +20,7 @@ use crate::node::wait_queue::WaitQueues;
 use crate::node::{self, Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::identity::{
-    AliasEvidence, identifies, is_listed, names_sentinels, rejects_alias,
+    AliasEvidence, differing_databases, identifies, is_listed, names_sentinels, rejects_alias,
 };
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
@@ -35,6 +35,8 @@ pub(crate) struct AliasedNode {
     /// The node at the view's address, once the alias was rejected or the sentinels may be needed.
     direct: OnceLock<Arc<dyn Node>>,
     is_direct: AtomicBool,
+    /// Whether both addresses led to one server when they were last compared.
+    has_two_routes: AtomicBool,
     /// Kept for `direct`, which may be created later.
     expected: Mutex<Option<ExpectedMember>>,
     /// What this node's own answers have shown about the alias.
@@ -58,6 +60,7 @@ impl AliasedNode {
             alias,
             direct: OnceLock::new(),
             is_direct: AtomicBool::new(false),
+            has_two_routes: AtomicBool::new(false),
             evidence: Mutex::new(AliasEvidence::None),
             basis: Mutex::default(),
             expected: Mutex::default(),
@@ -75,6 +78,15 @@ impl AliasedNode {
 
     fn is_direct(&self) -> bool {
         self.is_direct.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn has_two_routes(&self) -> bool {
+        self.has_two_routes.load(Ordering::Acquire)
+    }
+
+    /// Returns the node at the configured address, if the view's address is used instead.
+    pub(crate) fn rejected_alias(&self) -> Option<Arc<dyn Node>> {
+        self.is_direct().then(|| Arc::clone(&self.alias))
     }
 
     /// Returns true if the alias is known to lead to `node`. `status` is the node's last answer.
@@ -122,7 +134,14 @@ impl AliasedNode {
         let direct = self.direct.get().cloned().map_or_else(connect, Ok)?;
         let at_view_address = ask_status(&*direct).await;
         let (at_alias, at_view_address) = (at_alias.as_ref(), at_view_address.as_ref());
+        let both = at_alias.zip(at_view_address);
+        let is_same = both.is_some_and(|(one, other)| one.incarnation == other.incarnation);
+        self.has_two_routes.store(is_same, Ordering::Release);
+        let alias = self.alias.address();
         let evidence = match *self.evidence.lock() {
+            _ if differing_databases(&alias, &view.member(node).address).is_some() => {
+                AliasEvidence::OtherDatabase
+            }
             AliasEvidence::None if is_translated => AliasEvidence::OfOtherNode,
             own => own,
         };
@@ -139,7 +158,7 @@ impl AliasedNode {
         }
         if is_direct && !was_direct && at_alias.is_some() {
             let member = view.member(node);
-            events::outdated_address(&member.name, &self.alias.address(), &member.address);
+            events::outdated_address(&member.name, &alias, &member.address);
         }
         self.is_direct.store(is_direct, Ordering::Release);
         *self.basis.lock() = Some((basis, clock::now() + view.view_lease()));

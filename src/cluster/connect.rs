@@ -202,10 +202,7 @@ async fn first_start(
     let is_unused = options.init == Init::Now || is_embedded;
     let topology = options.topology.clone();
     let goal = match forced {
-        Some(view) => Goal::finish_force(
-            view,
-            with_stored_addresses(topology, view, &registry.seeds()),
-        ),
+        Some(view) => Goal::finish_force(view, with_stored_addresses(topology, view, registry)),
         None if options.is_for_force => {
             Goal::force_without_view(topology, options.on_mismatch.is_some())
         }
@@ -222,7 +219,7 @@ async fn restart_as_configured(
     registry: &NodeRegistry,
 ) -> Result<Option<Round>, Error> {
     let seeds = registry.seeds();
-    let topology = with_stored_addresses(options.topology.clone(), stored, &seeds);
+    let topology = with_stored_addresses(options.topology.clone(), stored, registry);
     let Some(mut goal) = options.on_mismatch.and(Goal::configured(stored, topology)) else {
         return Ok(None);
     };
@@ -241,13 +238,22 @@ async fn restart_as_configured(
 }
 
 /// Returns the configured `topology`, with the `stored` address of each node that keeps it.
-fn with_stored_addresses(mut topology: Topology, stored: &View, seeds: &[NodeHandle]) -> Topology {
+fn with_stored_addresses(
+    mut topology: Topology,
+    stored: &View,
+    registry: &NodeRegistry,
+) -> Topology {
+    let seeds = registry.seeds();
     for node in &mut topology.nodes {
         // C11: an outdated address does not get into the view, and neither does one that hides failovers.
         let seed = seeds.iter().find(|seed| *seed.name == node.name);
         let member = stored.members().find(|member| member.name == node.name);
         if let Some((member, seed)) = member.zip(seed)
-            && keeps_address(&member.address, &seed.node.address())
+            && keeps_address(
+                &member.address,
+                &seed.node.address(),
+                registry.has_two_routes(&node.name),
+            )
         {
             node.address.clone_from(&member.address);
         }
@@ -326,7 +332,7 @@ async fn join(
             known = stored;
             continue;
         }
-        check_one_server_per_member(&known, snapshot, seeds)?;
+        check_one_server_per_member(&known, snapshot, registry.seeds()).await?;
         return join_latest(options, known, snapshot, seeds, registry).await;
     }
 }

@@ -6,6 +6,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::membership::identity::{identify, member_at, moved_member};
+use crate::proto::membership::missed_change::may_be_outdated;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
@@ -18,7 +19,7 @@ pub(super) fn names_in(
 ) -> Vec<(Arc<str>, String)> {
     let strangers = seeds
         .iter()
-        .filter(|handle| view.index_of(&handle.name).is_none());
+        .filter(|handle| !is_named_as_member(view, handle));
     let identified = |handle: &NodeHandle| identify(view, snapshot.status(&handle.name)?);
     let by_nonce = strangers
         .clone()
@@ -38,17 +39,38 @@ pub(super) fn names_in(
     names
 }
 
+/// Returns true if the name of `seed` says which member it is. A name that only repeats the address
+/// does not, once the member of that name has moved and another has taken the address.
+fn is_named_as_member(view: &View, seed: &NodeHandle) -> bool {
+    let address = seed.node.address();
+    let is_from_url = address
+        .split_once("://")
+        .is_some_and(|(_, place)| *place == *seed.name);
+    let occupant = member_at(view, &address).filter(|_| is_from_url);
+    view.index_of(&seed.name)
+        .is_some_and(|node| occupant.is_none_or(|it| it == node))
+}
+
 /// Refuses a configuration that lists both the old and the new server of a member, unless a vote
 /// can exclude one of them (C11).
-pub(super) fn check_one_server_per_member(
+pub(super) async fn check_one_server_per_member(
     view: &View,
     members: &ClusterSnapshot<'_>,
-    seeds: &ClusterSnapshot<'_>,
+    mut seeds: Vec<NodeHandle>,
 ) -> Result<(), Error> {
     if members.can_vote(view) {
         return Ok(());
     }
-    for (seed, status) in seeds.answers() {
+    // The first poll of the seeds has not waited for slow ones.
+    seeds.retain(|seed| view.index_of(&seed.name).is_none());
+    let others = ClusterSnapshot::poll_all(&seeds).await;
+    // A server that refuses this process may serve others. If the view may be outdated, T10 applies.
+    if let Some(refusal) = others.refusals().next()
+        && !may_be_outdated(view, |name| members.status(name))
+    {
+        return Err(Error::Node(refusal.clone()));
+    }
+    for (seed, status) in others.answers() {
         let configured = (&*seed.name, &*seed.node.address());
         if let Some(node) = moved_member(view, configured, status, |name| members.status(name)) {
             let message = format!(

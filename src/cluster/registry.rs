@@ -172,6 +172,23 @@ impl NodeRegistry {
         Ok(try_join_all(checks).await?.contains(&true))
     }
 
+    /// Returns true if the alias of the node `name` and the view's address have led to one server.
+    pub(crate) fn has_two_routes(&self, name: &str) -> bool {
+        let contents = self.0.lock();
+        let aliased = contents.known.get(name).and_then(|it| it.aliased.as_ref());
+        aliased.is_some_and(|it| it.has_two_routes())
+    }
+
+    /// Returns the node `name` at its configured address, if the view's address is used instead.
+    pub(crate) fn rejected_alias(&self, name: &str) -> Option<NodeHandle> {
+        let contents = self.0.lock();
+        let known = contents.known.get(name)?;
+        Some(NodeHandle {
+            node: known.aliased.as_ref()?.rejected_alias()?,
+            ..known.handle(name)
+        })
+    }
+
     /// Returns the nodes that the configuration lists.
     pub(crate) fn seeds(&self) -> Vec<NodeHandle> {
         let contents = self.0.lock();

@@ -228,6 +228,13 @@ impl<'p> ClusterSnapshot<'p> {
         &self.silent
     }
 
+    /// Returns the nodes that replied with an error. A server that is busy or at its client limit
+    /// may still serve the clients that it has.
+    pub(crate) fn refusals(&self) -> impl Iterator<Item = &NodeCause> {
+        let silent = self.silent.iter();
+        silent.filter(|it| matches!(&it.cause, Cause::Failed(error) if error.kind().is_refusal()))
+    }
+
     /// Returns the status of the node `name`, if it replied.
     pub(crate) fn status(&self, name: &str) -> Option<&NodeStatus> {
         let mut answers = self.answers();

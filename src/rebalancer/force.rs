@@ -11,8 +11,9 @@ use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
 use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
+use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::error::{Cause, Error};
+use crate::error::Error;
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::foreign_views::ForeignViews;
 use crate::proto::membership::quarantine_record::QuarantineRecord;
@@ -258,10 +259,13 @@ impl Rebalancer {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
         }
         let topology = remaining_topology(&before, &abandoned, changes)?;
+        let refusing = refusing_at_alias(&abandoned, registry).await;
         let mut answering = [view_nodes.handles(), &others].concat();
         answering.retain(|it| {
             abandoned.contains(&*it.name)
-                && (has_replied(&snapshot, it) || has_replied(&outside, it))
+                && (has_replied(&snapshot, it)
+                    || has_replied(&outside, it)
+                    || refusing.contains(&it.name))
         });
         self.risks.check(&before, &snapshot, &answering)?;
         let is_left = |handle: &&NodeHandle| !abandoned.contains(&*handle.name);
@@ -322,13 +326,20 @@ async fn later_view(
     Ok(None)
 }
 
-/// Returns true if the node's server replied, even with an error. One that is busy or at its client
-/// limit may still serve the clients that it has.
+/// Returns true if the node's server replied, even with an error.
 fn has_replied(snapshot: &ClusterSnapshot<'_>, node: &NodeHandle) -> bool {
-    let is_refusal = |cause: &Cause| matches!(cause, Cause::Failed(it) if it.kind().is_refusal());
-    let mut failed = snapshot.silent().iter();
-    snapshot.status(&node.name).is_some()
-        || failed.any(|it| it.node == node.name && is_refusal(&it.cause))
+    snapshot.status(&node.name).is_some() || snapshot.refusals().any(|it| it.node == node.name)
+}
+
+/// Returns the `abandoned` nodes whose configured address replies with an error. Such a server could
+/// not identify itself, so its address was rejected (C11), but it may be the node.
+async fn refusing_at_alias(abandoned: &BTreeSet<String>, registry: &NodeRegistry) -> Vec<Arc<str>> {
+    let aliases: Vec<_> = abandoned
+        .iter()
+        .filter_map(|it| registry.rejected_alias(it))
+        .collect();
+    let snapshot = ClusterSnapshot::poll_all(&aliases).await;
+    snapshot.refusals().map(|it| Arc::clone(&it.node)).collect()
 }
 
 /// Tries to quarantine the abandoned nodes that still respond.

@@ -20,6 +20,18 @@ impl Testbed {
         std::fs::write(self.file(), file + text).unwrap();
     }
 
+    /// Creates a cluster with short times, whose first node is named as in a URL list. Returns that
+    /// name.
+    pub(crate) fn init_with_first_node_named_by_url(&self, urls: &[String]) -> String {
+        let mut by_url = Config::from_addresses(&urls[0], "the test").unwrap();
+        let name = by_url.nodes.remove(0).name;
+        self.configure(urls, 1, SHORT);
+        let file = std::fs::read_to_string(self.file()).unwrap();
+        std::fs::write(self.file(), file.replace("\"a\"", &format!("{name:?}"))).unwrap();
+        succeed(self, "ringlock init --now");
+        name
+    }
+
     /// Follows the advice of an error, as it is printed.
     #[track_caller]
     fn follow(&self, advice: &str) {
@@ -250,16 +262,7 @@ fn a_url_list_may_keep_the_url_of_a_replaced_or_moved_node() {
         let urls = testbed.urls();
         let old = Proxy::in_mode(testbed.servers[0].socket(), Mode::Pass);
         let list = [old.url(), urls[1].clone()];
-        // A cluster with the node names of a URL list, but with short times.
-        let name = Config::from_addresses(&list[0], "the test")
-            .unwrap()
-            .nodes
-            .remove(0)
-            .name;
-        testbed.configure(&list, 1, SHORT);
-        let file = std::fs::read_to_string(testbed.file()).unwrap();
-        std::fs::write(testbed.file(), file.replace("\"a\"", &format!("{name:?}"))).unwrap();
-        succeed(&testbed, "ringlock init --now");
+        let name = testbed.init_with_first_node_named_by_url(&list);
         if is_moved {
             change(&testbed, &format!("move {name} --url {}", urls[0]));
         } else {

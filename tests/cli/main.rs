@@ -8,6 +8,7 @@
     reason = "a test that cannot go on fails, and tells how far it came"
 )]
 
+mod aliases;
 mod bench;
 mod change_order;
 mod compose;

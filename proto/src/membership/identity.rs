@@ -107,15 +107,34 @@ pub fn names_redis_cluster(address: &str) -> bool {
     address.contains("+cluster://")
 }
 
+/// Returns the databases in two addresses, if both can name one and they differ.
+pub fn differing_databases<'a>(one: &'a str, other: &'a str) -> Option<(&'a str, &'a str)> {
+    database(one)
+        .zip(database(other))
+        .filter(|(one, other)| one != other)
+}
+
+fn database(address: &str) -> Option<&str> {
+    let (scheme, place) = address.split_once("://")?;
+    let named = match scheme {
+        "memory" => return None,
+        _ if names_sentinels(address) => place.split('/').nth(2),
+        "unix" => place.split_once("?db=").map(|(_, database)| database),
+        _ => place.rsplit_once('/').map(|(_, database)| database),
+    };
+    Some(named.unwrap_or("0"))
+}
+
 /// Returns true if `address` follows failovers, so that its node is never treated as durable (C9).
 pub fn follows_failovers(address: &str) -> bool {
     names_sentinels(address) || names_redis_cluster(address)
 }
 
 /// Returns true if a restart keeps the `stored` address of a node, although the configuration has
-/// another one. `in_use` is the address at which the process reaches the node (C11).
-pub fn keeps_address(stored: &str, in_use: &str) -> bool {
-    stored == in_use || names_sentinels(stored) && !names_sentinels(in_use)
+/// another one. `in_use` is the address at which the process reaches the node, and `is_same_server`
+/// is true if the stored one has led there too (C11).
+pub fn keeps_address(stored: &str, in_use: &str, is_same_server: bool) -> bool {
+    stored == in_use || (names_sentinels(stored) || is_same_server) && !names_sentinels(in_use)
 }
 
 /// Returns true if the cluster of `current` runs on a majority of the servers of `earlier`. Then
@@ -146,6 +165,8 @@ pub enum AliasEvidence {
     Verified,
     /// The node has answered at the view's address but not at the alias, which may be outdated.
     Contradicted,
+    /// The alias names another database, so even the same server has none of the node's locks.
+    OtherDatabase,
 }
 
 impl AliasEvidence {
@@ -175,7 +196,8 @@ pub fn rejects_alias(
     // Where both addresses lead to one server the alias stays: it may name sentinels (T9).
     let both = at_alias.zip(at_view_address);
     if at_alias.is_some_and(|status| is_listed(view, node, status))
-        || both.is_some_and(|(one, other)| one.incarnation == other.incarnation)
+        || evidence != AliasEvidence::OtherDatabase
+            && both.is_some_and(|(one, other)| one.incarnation == other.incarnation)
     {
         return false;
     }
@@ -187,7 +209,7 @@ pub fn rejects_alias(
         AliasEvidence::Verified => false,
         // D18: where neither server has any state, the view's address is authoritative.
         AliasEvidence::OfOtherNode => at_view_address.is_some(),
-        AliasEvidence::None | AliasEvidence::Contradicted => true,
+        AliasEvidence::None | AliasEvidence::Contradicted | AliasEvidence::OtherDatabase => true,
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::confusables::trimmed;
+use crate::membership::identity::differing_databases;
 use crate::membership::topology::{Node, Override, PermitLimit, Topology};
 
 /// The values of a setting by prefix.
@@ -31,7 +32,7 @@ const OVERRIDDEN: Sides = Sides {
     new: "now",
     only_old: "was removed",
     only_new: "was added",
-    with_addresses: false,
+    with_addresses: true,
 };
 
 const CHANGE: Sides = Sides {
@@ -142,10 +143,8 @@ impl Sides {
         };
         // A node may be reached at different addresses, but not in another database
         // of its server, which has none of the locks.
-        let databases = match (database(&old.address), database(&new.address)) {
-            (Some(before), Some(after)) if !self.with_addresses => {
-                (before.to_owned(), after.to_owned())
-            }
+        let databases = match differing_databases(&old.address, &new.address) {
+            Some((before, after)) if !self.with_addresses => (before.to_owned(), after.to_owned()),
             _ => Default::default(),
         };
         let sides = [
@@ -196,16 +195,4 @@ impl Sides {
     fn differ(&self, what: &str, old: &str, new: &str) -> Option<String> {
         (old != new).then(|| format!("{what} is {old} {} and {new} {}", self.old, self.new))
     }
-}
-
-/// Returns the database in `address`, or `None` if the address is missing or cannot specify one.
-fn database(address: &str) -> Option<&str> {
-    let (scheme, place) = address.split_once("://")?;
-    let named = match scheme {
-        "memory" => return None,
-        _ if scheme.ends_with("sentinel") => return None,
-        "unix" => place.split_once("?db=").map(|(_, database)| database),
-        _ => place.rsplit_once('/').map(|(_, database)| database),
-    };
-    Some(named.unwrap_or("0"))
 }

@@ -15,7 +15,8 @@ use crate::output::{Exit, Failure, Output, span};
 
 /// Dangerous: continue without permanently lost nodes when too few remain for a majority.
 ///
-/// All other members and configured nodes must be reachable, and the abandoned nodes must not be. The remaining nodes
+/// All other members must be reachable, and the abandoned nodes must not be. If fewer than half of the
+/// members have their data, every other configured node must be reachable too. The remaining nodes
 /// grant no locks until all leases have expired, which takes max_ttl + view_lease; the command
 /// prints this time first. If the command refuses, it changes nothing and exits with 2.
 #[derive(Args, Debug)]

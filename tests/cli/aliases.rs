@@ -1,0 +1,93 @@
+//! Nodes that are configured at another address than the view's (PROTOCOL C11).
+
+use ringlock_test_support::RedisServer;
+use ringlock_test_support::proxy::{Mode, Proxy, Target};
+
+use crate::membership::SHORT;
+use crate::missed_changes::FORCE;
+use crate::snapshots::{change, save, succeed};
+use crate::testbed::Testbed;
+
+/// Makes the server refuse new connections for as long as the returned one is open.
+fn refuse_new_clients(server: &RedisServer) -> redis::Connection {
+    let (mut client, mut config) = (server.client(), redis::cmd("CONFIG"));
+    config
+        .arg(&["SET", "maxclients", "1"])
+        .exec(&mut client)
+        .unwrap();
+    client
+}
+
+/// Starts a cluster on two servers, and closes the address that its view has for the first.
+fn with_unrecorded_move() -> (Testbed, String) {
+    let testbed = Testbed::new(2, 1);
+    let old = Proxy::in_mode(testbed.servers[0].socket(), Mode::Pass);
+    testbed.configure(&[old.url(), testbed.servers[1].url()], 1, SHORT);
+    succeed(&testbed, "ringlock init --now");
+    old.set(Mode::Cut);
+    (testbed, old.url())
+}
+
+#[test]
+fn another_database_of_the_same_server_is_not_the_node() {
+    let (server, port) = RedisServer::start_on_tcp(&[]);
+    let testbed = Testbed::from_servers(vec![server, RedisServer::start()], 1);
+    let configure = |database: u8| {
+        let url = format!("redis://127.0.0.1:{port}/{database}");
+        testbed.configure(&[url, testbed.servers[1].url()], 1, SHORT);
+    };
+    configure(0);
+    succeed(&testbed, "ringlock init --now");
+    let epoch = testbed.epoch();
+    configure(1);
+    succeed(&testbed, "ringlock exec k -- true");
+    configure(0);
+    assert_eq!(testbed.epoch(), epoch);
+}
+
+#[test]
+fn a_bootstrap_through_a_tunnel_keeps_an_address_that_works() {
+    let mut testbed = Testbed::short(1, 1, 1);
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    let tunnel = Proxy::in_mode(testbed.servers[0].socket(), Mode::Pass);
+    testbed.configure(&[tunnel.url()], 1, SHORT);
+    succeed(&testbed, "ringlock exec k -- true");
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    let (human, _) = testbed.both(&["status"], 0);
+    assert!(!human.contains("the cluster has node a at"), "{human}");
+}
+
+#[test]
+fn a_force_is_refused_while_the_node_replies_with_an_error_at_its_new_address() {
+    let (testbed, old) = with_unrecorded_move();
+    let urls = testbed.urls();
+    let _only_client = refuse_new_clients(&testbed.servers[0]);
+    let both_addresses = vec![old, urls[1].clone(), urls[0].clone()];
+    for (urls, expected) in [(urls, "--risk-two-holders"), (both_addresses, "clients")] {
+        testbed.configure(&urls, 1, SHORT);
+        let run = testbed.shell(&format!("{FORCE} --abandon a"));
+        assert!(run.code != 0 && run.stderr.contains(expected), "{run:?}");
+    }
+}
+
+#[test]
+fn a_url_is_matched_to_the_node_that_has_taken_its_address() {
+    let testbed = Testbed::new(2, 1);
+    let target = Target::new(testbed.servers[0].socket());
+    let reused = Proxy::on(
+        testbed.file().with_extension("sock"),
+        target.clone(),
+        Mode::Pass,
+    );
+    let (old, new) = (reused.url(), testbed.servers[0].url());
+    let name = testbed.init_with_first_node_named_by_url(std::slice::from_ref(&old));
+    change(&testbed, &format!("move {name} --url {new}"));
+    target.set(testbed.servers[1].socket());
+    testbed.configure(std::slice::from_ref(&new), 1, SHORT);
+    change(&testbed, &format!("add n --url {old}"));
+    let run = testbed.shell(&format!(
+        "ringlock --nodes {old},{new} exec k --ttl 1s -- true"
+    ));
+    assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
+}
