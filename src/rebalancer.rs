@@ -207,7 +207,7 @@ impl Rebalancer {
                 return Ok((handle, *status));
             }
             return refuse(
-                "its address leads to another server, or the server lost its data: replace the node under a new name; if it has the node's data after a restart or promotion, instead set the new url in the configuration, readmit the node, and then move it".into(),
+                "its address leads to another server, or the server lost its data: replace the node under a new name; if it has the node's data after a restart or promotion, instead stop the old server, set the new url in the configuration, readmit the node, and then move it".into(),
             );
         }
         let snapshot = ClusterSnapshot::poll_majority(view_nodes.handles()).await;
