@@ -15,6 +15,7 @@ use super::{ClusterSnapshot, Inspection, State, ViewState};
 use crate::init_policy;
 use crate::output::printable;
 
+const ABORT: &str = "ringlock abort";
 const READMIT: &str = "ringlock readmit --wait";
 const READMITS: &str =
     "readmits the nodes and waits until they serve; a running router also readmits them";
@@ -74,6 +75,8 @@ impl Advice {
             let edits = edits.map(|edit| format!("{edit} in every configuration file, then "));
             let first = if self.is_forcing {
                 "a force has begun: keep the abandoned nodes down, and start any others; if the command is no longer running, repeat it; only if every unreachable node is permanently lost".into()
+            } else if self.if_lost == [ABORT] {
+                format!("start {}, or roll the change back", self.lost.join(", "))
             } else {
                 format!(
                     "start {}, with or without data, or an empty server at the same address (a node that a force has abandoned must be emptied first; if a node now runs elsewhere, such as on a promoted replica, correct its url instead); only if that is impossible, and the servers never return with their data",
@@ -236,7 +239,7 @@ impl Advice {
             return;
         }
         if view.next().is_some() {
-            return self.if_lost.push("ringlock abort".into());
+            return self.if_lost.push(ABORT.into());
         }
         let rest = without(view.topology(), &self.lost);
         let names = self.lost.iter().map(|name| shell_quote(name));

@@ -8,7 +8,7 @@ use clap::Args;
 use ringlock::{Config, Error, Init, Router};
 use serde::Serialize;
 
-use crate::connection::connect_fail_fast;
+use crate::connection::{INIT_ADVICE, connect_fail_fast};
 use crate::key_text::KeyText;
 use crate::output::{Exit, Failure, Output};
 use crate::table::Table;
@@ -65,11 +65,9 @@ pub(crate) async fn run(
     let key = options.key.as_bytes();
     let router = Router::connect(config).await.map_err(|error| match error {
         Error::Uninitialised { .. } => Failure::new(Exit::Failed, "no node serves a view yet")
-            .next(
-                "`ringlock init` or the first router that connects bootstraps the cluster; \
-                 `ringlock ring` shows the shares as configured, `ringlock doctor` shows what is \
-                 wrong",
-            ),
+            .next(format!(
+                "{INIT_ADVICE}; `ringlock ring` shows the shares as configured"
+            )),
         error => error.into(),
     })?;
     let route = router.route(key)?;
