@@ -332,7 +332,9 @@ async fn join(
             known = stored;
             continue;
         }
-        check_one_server_per_member(&known, snapshot, registry.seeds()).await?;
+        let may_bootstrap = must_restart || options.is_for_force;
+        check_one_server_per_member(&known, snapshot, (seeds, registry.seeds()), may_bootstrap)
+            .await?;
         return join_latest(options, known, snapshot, seeds, registry).await;
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Cause, Error, NodeCause};
-use crate::proto::membership::identity::{identify, member_at, moved_member};
+use crate::proto::membership::identity::{identify, is_listed, member_at, moved_member};
 use crate::proto::membership::missed_change::may_be_outdated;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
@@ -27,16 +27,26 @@ pub(super) fn names_in(
     let by_address = strangers
         .filter(|it| identified(it).is_none())
         .filter_map(|it| Some((it, member_at(view, &it.node.address())?)));
-    let names = by_nonce.chain(by_address).filter_map(|(handle, node)| {
+    let mut matches: Vec<_> = by_nonce.chain(by_address).collect();
+    // Two addresses may lead to one server, or to a server and its copy. The one that C11 would use
+    // gets the name, so that `check_one_server_per_member` sees the other.
+    matches.sort_by_key(|&(handle, node)| {
+        let is_intact = snapshot
+            .status(&handle.name)
+            .is_some_and(|it| is_listed(view, node, it));
+        (
+            node,
+            !is_intact,
+            handle.node.address() != view.member(node).address,
+        )
+    });
+    matches.dedup_by_key(|(_, node)| *node);
+    let names = matches.into_iter().filter_map(|(handle, node)| {
         let name = &view.member(node).name;
         let is_taken = seeds.iter().any(|other| *other.name == *name);
         (!is_taken).then(|| (Arc::clone(&handle.name), name.clone()))
     });
-    let mut names: Vec<(Arc<str>, String)> = names.collect();
-    // Two addresses may lead to one server, or to a server and its copy.
-    names.sort_by(|a, b| a.1.cmp(&b.1));
-    names.dedup_by(|a, b| a.1 == b.1);
-    names
+    names.collect()
 }
 
 /// Returns true if the name of `seed` says which member it is. A name that only repeats the address
@@ -52,36 +62,46 @@ fn is_named_as_member(view: &View, seed: &NodeHandle) -> bool {
 }
 
 /// Refuses a configuration that lists both the old and the new server of a member, unless a vote
-/// can exclude one of them (C11).
+/// can exclude one of them (C11). `seeds` is the poll of the `configured` nodes.
 pub(super) async fn check_one_server_per_member(
     view: &View,
     members: &ClusterSnapshot<'_>,
-    mut seeds: Vec<NodeHandle>,
+    (seeds, mut configured): (&ClusterSnapshot<'_>, Vec<NodeHandle>),
+    may_bootstrap: bool,
 ) -> Result<(), Error> {
     if members.can_vote(view) {
         return Ok(());
     }
-    // The first poll of the seeds has not waited for slow ones.
-    seeds.retain(|seed| view.index_of(&seed.name).is_none());
-    let others = ClusterSnapshot::poll_all(&seeds).await;
-    // A server that refuses this process may serve others. If the view may be outdated, T10 applies.
-    if let Some(refusal) = others.refusals().next()
-        && !may_be_outdated(view, |name| members.status(name))
-    {
-        return Err(Error::Node(refusal.clone()));
+    let member_status = |name: &str| members.status(name);
+    // That poll has not waited for slow servers. If the view may be outdated, T10 does.
+    let must_ask = may_bootstrap && !may_be_outdated(view, member_status);
+    configured.retain(|it| {
+        must_ask && view.index_of(&it.name).is_none() && seeds.status(&it.name).is_none()
+    });
+    let late = ClusterSnapshot::poll_all(&configured).await;
+    if let Some(busy) = late.refusals().find(|it| it.is_transient()) {
+        let message = format!(
+            "{}; it is not in the view, but may be a member's new address: if it has left the cluster, remove it from the configuration",
+            busy.cause
+        );
+        return Err(unsuitable(&busy.node, message));
     }
-    for (seed, status) in others.answers() {
+    for (seed, status) in seeds.answers().chain(late.answers()) {
         let configured = (&*seed.name, &*seed.node.address());
-        if let Some(node) = moved_member(view, configured, status, |name| members.status(name)) {
+        if let Some(node) = moved_member(view, configured, status, member_status) {
             let message = format!(
                 "it has the state of node {}, which is also listed at another address: list only the server that the other processes use; if the node has moved, keep its old address closed until `ringlock plan move` has been applied",
                 view.member(node).name
             );
-            return Err(Error::Node(NodeCause {
-                node: Arc::clone(&seed.name),
-                cause: Cause::Failed(NodeError::new(NodeErrorKind::Unsuitable, message)),
-            }));
+            return Err(unsuitable(&seed.name, message));
         }
     }
     Ok(())
+}
+
+fn unsuitable(node: &Arc<str>, message: String) -> Error {
+    Error::Node(NodeCause {
+        node: Arc::clone(node),
+        cause: Cause::Failed(NodeError::new(NodeErrorKind::Unsuitable, message)),
+    })
 }

@@ -21,7 +21,7 @@ pub struct NodeCause {
 
 impl NodeCause {
     /// Returns true if the failure may clear without manual intervention.
-    pub(super) fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         let Cause::Failed(error) = &self.cause else {
             return true;
         };

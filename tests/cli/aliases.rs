@@ -91,3 +91,37 @@ fn a_url_is_matched_to_the_node_that_has_taken_its_address() {
     ));
     assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
 }
+
+#[test]
+fn a_full_server_that_was_drained_does_not_keep_a_router_from_connecting() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    succeed(&testbed, "ringlock drain c");
+    testbed.servers[1].kill();
+    let _only_client = refuse_new_clients(&testbed.servers[2]);
+    succeed(&testbed, "ringlock route k");
+}
+
+#[test]
+fn a_copy_of_a_node_is_noticed_whichever_address_sorts_first() {
+    for member in [0, 1] {
+        let mut testbed = Testbed::new(2, 1);
+        testbed.servers.sort_by_key(RedisServer::url);
+        let urls = testbed.urls();
+        testbed.configure(&urls[member..=member], 1, SHORT);
+        succeed(&testbed, "ringlock init --now");
+        let (original, copy) = (&testbed.servers[member], &testbed.servers[1 - member]);
+        let state: Vec<(String, String)> = redis::Cmd::hgetall("ringlock!m")
+            .query(&mut original.client())
+            .unwrap();
+        redis::Cmd::hset_multiple("ringlock!m", &state)
+            .exec(&mut copy.client())
+            .unwrap();
+        save(original);
+        testbed.servers[member].restart();
+        let run = testbed.shell(&format!(
+            "ringlock --nodes {} exec -n k -- true",
+            urls.join(",")
+        ));
+        assert!(run.stderr.contains("it has the state of node a"), "{run:?}");
+    }
+}
