@@ -10,7 +10,7 @@ mod failover;
 pub(crate) mod fan_out;
 mod locked_out;
 pub(crate) mod membership;
-mod names;
+pub(crate) mod names;
 pub(crate) mod nodes;
 mod observations;
 pub(crate) mod options;

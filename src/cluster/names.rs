@@ -72,9 +72,8 @@ pub(super) async fn check_one_server_per_member(
     if members.can_vote(view) {
         return Ok(());
     }
-    let member_status = |name: &str| members.status(name);
     // That poll has not waited for slow servers. If the view may be outdated, T10 does.
-    let must_ask = may_bootstrap && !may_be_outdated(view, member_status);
+    let must_ask = may_bootstrap && !may_be_outdated(view, |name| members.status(name));
     configured.retain(|it| {
         must_ask && view.index_of(&it.name).is_none() && seeds.status(&it.name).is_none()
     });
@@ -84,24 +83,34 @@ pub(super) async fn check_one_server_per_member(
             "{}; it is not in the view, but may be a member's new address: if it has left the cluster, remove it from the configuration",
             busy.cause
         );
-        return Err(unsuitable(&busy.node, message));
+        return Err(node_error(&busy.node, NodeErrorKind::NotReady, message));
     }
-    for (seed, status) in seeds.answers().chain(late.answers()) {
+    refuse_moved_members(view, members, seeds)?;
+    refuse_moved_members(view, members, &late)
+}
+
+/// Fails if one of the `others` has the state of a member that `members` did not reach there.
+pub(crate) fn refuse_moved_members(
+    view: &View,
+    members: &ClusterSnapshot<'_>,
+    others: &ClusterSnapshot<'_>,
+) -> Result<(), Error> {
+    for (seed, status) in others.answers() {
         let configured = (&*seed.name, &*seed.node.address());
-        if let Some(node) = moved_member(view, configured, status, member_status) {
+        if let Some(node) = moved_member(view, configured, status, |name| members.status(name)) {
             let message = format!(
                 "it has the state of node {}, which is also listed at another address: list only the server that the other processes use; if the node has moved, keep its old address closed until `ringlock plan move` has been applied",
                 view.member(node).name
             );
-            return Err(unsuitable(&seed.name, message));
+            return Err(node_error(&seed.name, NodeErrorKind::Unsuitable, message));
         }
     }
     Ok(())
 }
 
-fn unsuitable(node: &Arc<str>, message: String) -> Error {
+fn node_error(node: &Arc<str>, kind: NodeErrorKind, message: String) -> Error {
     Error::Node(NodeCause {
         node: Arc::clone(node),
-        cause: Cause::Failed(NodeError::new(NodeErrorKind::Unsuitable, message)),
+        cause: Cause::Failed(NodeError::new(kind, message)),
     })
 }

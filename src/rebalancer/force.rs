@@ -9,6 +9,7 @@ use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, 
 use crate::clock;
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
 use crate::cluster::fan_out::send_all;
+use crate::cluster::names::refuse_moved_members;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
 use crate::cluster::registry::NodeRegistry;
@@ -248,6 +249,7 @@ impl Rebalancer {
             membership.advance_to(later, members);
         };
         let before = Arc::clone(&view_nodes.view);
+        refuse_moved_members(&before, &snapshot, &outside)?;
         let is_unknown = |name: &&String| {
             before
                 .index_of(name)
