@@ -151,6 +151,7 @@ impl Explored {
                 return plan.homes().all(is_empty).then(|| (goal, plan.homes()));
             }
             Source::OutdatedView(plan) => return self.outdated_goal(world, plan),
+            Source::TwoAddresses(second) => return self.goal_with_second_address(world, second),
             Source::ForceInChange(plan) => return self.force_in_change(world, plan),
             Source::File(plan) | Source::FileAfterReading(plan) => (plan, true),
             Source::Urls(plan) => (plan, false),

@@ -45,6 +45,7 @@
 )]
 
 mod actions;
+mod addresses;
 mod bootstrap;
 mod changes;
 mod client;

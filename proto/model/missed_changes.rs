@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use ringlock_proto::membership::bootstrap::Goal;
 use ringlock_proto::membership::missed_change::{
-    may_have_joined, may_have_lost_locks, prefers_stored,
+    is_non_member, may_have_joined, may_have_lost_locks, prefers_stored,
 };
+use ringlock_proto::membership::non_members::ReplyPolicy;
 use ringlock_proto::membership::view::View;
-use ringlock_proto::node::message::NodeState;
+use ringlock_proto::node::message::{NodeErrorKind, NodeState};
 
 use crate::cluster::{Plan, home_of, name};
 use crate::deployments::{
@@ -189,9 +190,9 @@ impl Explored {
         let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
         let status = |name: &str| statuses.get(home_of(name));
         let mut silent = self.scenario.hidden_from_starters.iter();
-        let must_wait = silent.any(|&home| {
-            plan.homes().contains(&home) && may_have_joined(view, (name(home), ""), status)
-        });
+        let must_wait = ReplyPolicy::new(view, true, status).is_blocked_by(NodeErrorKind::Timeout)
+            && silent
+                .any(|&home| plan.homes().contains(&home) && is_non_member(view, (name(home), "")));
         if must_wait {
             self.see(Seen::Refused);
         }

@@ -6,6 +6,7 @@ use ringlock_proto::lease::Ttl;
 use ringlock_proto::membership::data_loss::OnDataLoss;
 use ringlock_proto::time::Instant;
 
+use crate::addresses::SecondAddress;
 use crate::cluster::Plan;
 use crate::properties::{Claim, Seen};
 
@@ -115,6 +116,8 @@ pub(crate) enum Source {
     Urls(Plan),
     /// A list of the current URLs, through which the process has found an earlier view with this plan.
     OutdatedView(Plan),
+    /// A process that knows the first view, and two addresses of the key's owner.
+    TwoAddresses(SecondAddress),
     /// An operator who continues with these nodes.
     Force(Plan),
     /// Like `Force`, but by a new process, which reads the view from these nodes.
@@ -515,6 +518,10 @@ pub(crate) enum Mutant {
     OnlyMembersAwaited,
     /// The configured nodes affect neither the wait of a bootstrap nor the order of adoption.
     ConfiguredNodesIgnored,
+    /// A process uses a configured address without asking the view's.
+    AliasTrusted,
+    /// A bootstrap does not wait for the reply of a configured node outside its view.
+    NonMembersSkipped,
 }
 
 /// The reading of a starter's clock. It runs ahead of the nodes' by the margin of a wait, even

@@ -12,6 +12,8 @@ pub mod labels;
 pub mod loss_waits;
 pub mod member_check;
 pub mod missed_change;
+pub mod names;
+pub mod non_members;
 mod observation;
 mod obstacle;
 pub mod paxos;

@@ -20,7 +20,8 @@ use crate::node::wait_queue::WaitQueues;
 use crate::node::{self, Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::identity::{
-    AliasEvidence, differing_databases, identifies, is_listed, names_sentinels, rejects_alias,
+    AliasEvidence, are_from_one_server, differing_databases, identifies, is_listed,
+    names_sentinels, rejects_alias,
 };
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
@@ -134,8 +135,7 @@ impl AliasedNode {
         let direct = self.direct.get().cloned().map_or_else(connect, Ok)?;
         let at_view_address = ask_status(&*direct).await;
         let (at_alias, at_view_address) = (at_alias.as_ref(), at_view_address.as_ref());
-        let both = at_alias.zip(at_view_address);
-        let is_same = both.is_some_and(|(one, other)| one.incarnation == other.incarnation);
+        let is_same = are_from_one_server(at_alias, at_view_address);
         self.has_two_routes.store(is_same, Ordering::Release);
         let alias = self.alias.address();
         let evidence = match *self.evidence.lock() {

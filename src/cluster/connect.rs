@@ -3,63 +3,34 @@
 //!
 //! Any number of routers may do this at the same time, and any of them may exit at any point.
 
+mod round;
+mod start;
+
+use std::sync::Arc;
+
+use self::round::Round;
+use self::start::{first_start, join_by_restart, restart_as_configured};
 use crate::clock;
-use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome, RETRY_DELAY};
+use crate::cluster::bootstrap::RETRY_DELAY;
 use crate::cluster::config_check;
 use crate::cluster::driver;
-use crate::cluster::names::{check_one_server_per_member, names_in};
 use crate::cluster::nodes::NodeHandle;
+use crate::cluster::non_members::{NonMembers, refuse_moved_members};
 use crate::cluster::options::ConnectOptions;
-use crate::cluster::recheck::restamp_delay;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::restart::{RestartContext, restart};
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::cluster::tolerance::{REPORT_INTERVAL, Tolerance};
-use crate::config::{ConfigError, Init};
+use crate::cluster::tolerance::Tolerance;
+use crate::config::Init;
 use crate::error::{Cause, Error, NodeCause};
-use crate::proto::membership::bootstrap::Goal;
-use crate::proto::membership::identity::{has_left, keeps_address, vouches_for};
-use crate::proto::membership::loss_waits::waits_after_loss;
+use crate::proto::membership::identity::has_left;
 use crate::proto::membership::missed_change::{latest_known, may_be_outdated};
+use crate::proto::membership::names::{ConfiguredNode, renamed_members};
 use crate::proto::membership::quarantine_record::remain_after_force;
 use crate::proto::membership::recovery::{VoteOutlook, vote_outlook};
-use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{NodeErrorKind, NodeStatus};
+use crate::proto::node::message::NodeErrorKind;
 
 const MAY_NOT_RESTART: &str = "half or more of the nodes have lost their data and init = \"never\": connect once with init = \"wait\"";
-
-/// Returns the caller of a bootstrap during a connect.
-fn caller(options: &ConnectOptions) -> BootstrapCaller<'_> {
-    BootstrapCaller {
-        listener: &options.listener,
-        is_waiting: true,
-    }
-}
-
-/// The result of one round of [`establish`].
-enum Round {
-    Connected(Box<View>, Vec<NodeHandle>),
-    /// A bootstrap has ended without a view, or the configuration was adapted.
-    Changed,
-    Refused(NodeCause),
-    /// The servers have conflicting views, possibly only because one has just adopted a new view.
-    Conflict(Error),
-    /// Too few nodes answer. `answered` of them do.
-    Silent {
-        answered: usize,
-        causes: Vec<NodeCause>,
-    },
-}
-
-impl Round {
-    fn silent(snapshot: &ClusterSnapshot<'_>) -> Self {
-        Self::Silent {
-            answered: snapshot.answers().count(),
-            causes: snapshot.silent().to_vec(),
-        }
-    }
-}
 
 /// Finds the view that the cluster serves, or gives the cluster one. Returns the view and its
 /// members. `options` and `registry` take on the cluster's node names and key prefix.
@@ -124,7 +95,11 @@ pub(crate) async fn establish(
 
 async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<Round, Error> {
     let seeds = registry.seeds();
-    let snapshot = ClusterSnapshot::poll_seeds(&seeds).await;
+    let snapshot = if options.awaits_slow_seeds {
+        ClusterSnapshot::poll_all(&seeds).await
+    } else {
+        ClusterSnapshot::poll_seeds(&seeds).await
+    };
     let is_served = snapshot.newest().is_some();
     let found = if is_served {
         snapshot.newest_view().await?
@@ -175,106 +150,38 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     Ok(round)
 }
 
+/// Returns the `seeds` that `view` lists under another name, as pairs of the configured name and the
+/// view's name.
+fn names_in(
+    view: &View,
+    seeds: &[NodeHandle],
+    snapshot: &ClusterSnapshot<'_>,
+) -> Vec<(Arc<str>, String)> {
+    let configured: Vec<_> = seeds
+        .iter()
+        .map(|seed| ConfiguredNode {
+            name: &seed.name,
+            address: seed.node.address(),
+            status: snapshot.status(&seed.name),
+        })
+        .collect();
+    renamed_members(view, &configured)
+        .into_iter()
+        .map(|(seed, node)| {
+            (
+                Arc::clone(&seeds[seed].name),
+                view.member(node).name.clone(),
+            )
+        })
+        .collect()
+}
+
 /// Returns how many of the configured servers have left the cluster of `view`.
 fn retired_count(seeds: &ClusterSnapshot<'_>, view: &View) -> usize {
     seeds
         .answers()
         .filter(|(seed, status)| has_left(view, &seed.name, status))
         .count()
-}
-
-/// Bootstraps the configured nodes as a new cluster, or as what an interrupted `force` has left
-/// of the cluster of `forced`.
-async fn first_start(
-    options: &ConnectOptions,
-    forced: Option<&View>,
-    registry: &NodeRegistry,
-    statuses: Vec<NodeStatus>,
-) -> Result<Round, Error> {
-    if options.init == Init::Never {
-        return Err(Error::Uninitialised {
-            detail: "the configured nodes have no state, and init = \"never\": if they are all the nodes of the cluster, connect once with init = \"wait\" (or \"now\" if this cluster has never granted a lock); if not, list the other nodes too".into(),
-        });
-    }
-    options.topology.check_new().map_err(ConfigError::from)?;
-    // Nothing was locked before on in-memory nodes.
-    let is_embedded = registry.seeds().iter().all(|seed| seed.node.is_embedded());
-    let is_unused = options.init == Init::Now || is_embedded;
-    let topology = options.topology.clone();
-    let goal = match forced {
-        Some(view) => Goal::finish_force(view, with_stored_addresses(topology, view, registry)),
-        None if options.is_for_force => {
-            Goal::force_without_view(topology, options.on_mismatch.is_some())
-        }
-        None => Goal::first(topology, options.on_mismatch.is_some(), is_unused),
-    };
-    start(options, goal, registry, statuses).await
-}
-
-/// Bootstraps the cluster of the `stored` view with the file's topology. `None` if the stored
-/// topology must be kept.
-async fn restart_as_configured(
-    options: &ConnectOptions,
-    stored: &View,
-    registry: &NodeRegistry,
-) -> Result<Option<Round>, Error> {
-    let seeds = registry.seeds();
-    let topology = with_stored_addresses(options.topology.clone(), stored, registry);
-    let Some(mut goal) = options.on_mismatch.and(Goal::configured(stored, topology)) else {
-        return Ok(None);
-    };
-    let snapshot = ClusterSnapshot::poll_all(&seeds).await;
-    let is_unchanged =
-        snapshot.check()?.newest().is_none() && snapshot.later_view(stored).await?.is_none();
-    let Some(statuses) = snapshot.complete().filter(|_| is_unchanged) else {
-        return Ok(Some(Round::Changed));
-    };
-    goal.cover(&snapshot.foreign_views(stored, None).await?, &[])?;
-    let round = start(options, goal, registry, statuses).await?;
-    if let Round::Connected(view, _) = &round {
-        config_check::report_override(stored, view);
-    }
-    Ok(Some(round))
-}
-
-/// Returns the configured `topology`, with the `stored` address of each node that keeps it.
-fn with_stored_addresses(
-    mut topology: Topology,
-    stored: &View,
-    registry: &NodeRegistry,
-) -> Topology {
-    let seeds = registry.seeds();
-    for node in &mut topology.nodes {
-        // C11: an outdated address does not get into the view, and neither does one that hides failovers.
-        let seed = seeds.iter().find(|seed| *seed.name == node.name);
-        let member = stored.members().find(|member| member.name == node.name);
-        if let Some((member, seed)) = member.zip(seed)
-            && keeps_address(
-                &member.address,
-                &seed.node.address(),
-                registry.has_two_routes(&node.name),
-            )
-        {
-            node.address.clone_from(&member.address);
-        }
-    }
-    topology
-}
-
-/// Bootstraps the cluster of `goal` on the configured nodes.
-async fn start(
-    options: &ConnectOptions,
-    goal: Goal,
-    registry: &NodeRegistry,
-    statuses: Vec<NodeStatus>,
-) -> Result<Round, Error> {
-    let seeds = registry.seeds();
-    let outcome = bootstrap::run(goal, &seeds, statuses, registry, caller(options), drop).await?;
-    Ok(match outcome {
-        Outcome::Started(view) => Round::Connected(view, seeds),
-        Outcome::Refused(cause) => Round::Refused(cause),
-        Outcome::Interrupted => Round::Changed,
-    })
 }
 
 /// Joins the cluster of `known`, a view that `seeds` serve or have stored.
@@ -332,11 +239,38 @@ async fn join(
             known = stored;
             continue;
         }
-        let may_bootstrap = must_restart || options.is_for_force;
-        check_one_server_per_member(&known, snapshot, (seeds, registry.seeds()), may_bootstrap)
-            .await?;
+        if !snapshot.can_vote(&known) {
+            refuse_moved_members(&known, snapshot, seeds)?;
+        }
+        let others = NonMembers::new(
+            &known,
+            snapshot,
+            registry,
+            must_restart || options.is_for_force,
+        );
+        if let Some(round) = await_non_members(options, &others, seeds) {
+            return Ok(round);
+        }
         return join_latest(options, known, snapshot, seeds, registry).await;
     }
+}
+
+/// Returns the result of a round that must not continue because of the `others` (C11, T10).
+fn await_non_members(
+    options: &mut ConnectOptions,
+    others: &NonMembers,
+    seeds: &ClusterSnapshot<'_>,
+) -> Option<Round> {
+    if !options.awaits_slow_seeds && seeds.silent().iter().any(|it| others.contains(&it.node)) {
+        options.awaits_slow_seeds = true;
+        return Some(Round::Changed);
+    }
+    // A `force` makes this check later, when it knows which nodes are abandoned.
+    let is_blocked = !options.is_for_force && others.blocking(seeds).next().is_some();
+    is_blocked.then(|| Round::Silent {
+        answered: seeds.answers().count(),
+        causes: others.explain(seeds),
+    })
 }
 
 /// Joins or bootstraps the cluster of `known`, the latest view that `members` or `seeds` lead to.
@@ -349,12 +283,6 @@ async fn join_latest(
 ) -> Result<Round, Error> {
     let status = |name: &str| members.status(name);
     let must_restart = vote_outlook(&known, status) == VoteOutlook::NeedsBootstrap;
-    // T10: once connected, this router would bootstrap `known`. A `force` makes this check
-    // later, when it knows which nodes are abandoned.
-    let others = members.possible_members(&known, registry.seeds());
-    if !options.is_for_force && others.iter().any(|it| seeds.status(&it.name).is_none()) {
-        return Ok(Round::silent(seeds));
-    }
     // A retired node serves the view that it left in, which may be long outdated.
     let is_served = members.newest().is_some() || seeds.newest().is_some() && !must_restart;
     if !is_served && !options.is_for_force {
@@ -389,48 +317,6 @@ async fn join_latest(
     let handles = registry.members_to_ask(&known)?;
     driver::catch_up(&known, &handles, members);
     Ok(Round::Connected(Box::new(known), handles))
-}
-
-async fn join_by_restart(
-    options: &ConnectOptions,
-    known: View,
-    registry: &NodeRegistry,
-    members: &ClusterSnapshot<'_>,
-    seeds: &ClusterSnapshot<'_>,
-) -> Result<Round, Error> {
-    let may_be_snapshot = !members
-        .answers()
-        .any(|(_, status)| vouches_for(status, &known));
-    if may_be_snapshot {
-        config_check::refuse_divergence(&known, &registry.seeds())?;
-    }
-    let mut goal = options.restart_goal(&known, may_be_snapshot);
-    let context = RestartContext::read(&known, members, seeds).await?;
-    goal.cover(&context.foreign, &[])?;
-    // URLs cannot say whether a node is durable.
-    if options.on_mismatch.is_none()
-        && waits_after_loss(&known)
-        && let Some(delay) = restamp_delay(&known, members).await
-    {
-        options
-            .listener
-            .report_remaining(delay + goal.requirements.wait);
-        clock::sleep_until(clock::now() + REPORT_INTERVAL).await;
-        return Ok(Round::Changed);
-    }
-    let mut handles = registry.members_to_ask(&known)?;
-    // Even a member that still serves may have missed a change.
-    goal.cover_missed_change(&options.topology);
-    let others = context.possible_members;
-    let outcome = restart(&known, &handles, others, goal, registry, caller(options)).await?;
-    Ok(match outcome {
-        Outcome::Started(view) => {
-            handles.truncate(view.len());
-            Round::Connected(view, handles)
-        }
-        Outcome::Refused(cause) => Round::Refused(cause),
-        Outcome::Interrupted => Round::Changed,
-    })
 }
 
 /// Returns true if waiting cannot make the node accept a bootstrap.

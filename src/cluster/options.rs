@@ -27,6 +27,8 @@ pub(crate) struct ConnectOptions {
     pub(crate) retired_seeds: usize,
     /// The latest view that an unfinished connect has read.
     pub(crate) remembered: Option<View>,
+    /// Whether the connect gives every configured node the full timeout to reply.
+    pub(crate) awaits_slow_seeds: bool,
     /// Whether the router connects for a `force`: it accepts a view that is only stored, and treats
     /// a first start as forced.
     pub(crate) is_for_force: bool,

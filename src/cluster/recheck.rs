@@ -91,11 +91,9 @@ pub(crate) async fn restart_context(
     registry: &NodeRegistry,
 ) -> Result<RestartContext, Error> {
     let view = &view_nodes.view;
-    let others = if view_nodes.confirmations.was_ever_confirmed(view) {
-        Vec::new()
-    } else {
-        members.possible_members(view, registry.seeds())
-    };
+    let is_confirmed = view_nodes.confirmations.was_ever_confirmed(view);
+    let mut others = registry.seeds();
+    others.retain(|it| !is_confirmed && members.is_possible_member(view, it));
     RestartContext::read(view, members, &ClusterSnapshot::poll_all(&others).await).await
 }
 

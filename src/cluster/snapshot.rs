@@ -365,18 +365,8 @@ impl<'p> ClusterSnapshot<'p> {
         Ok(preferred.max_by_key(|view| view.id()).cloned())
     }
 
-    /// Returns the `configured` nodes that may have joined the cluster after `known` (T10). `self`
+    /// Returns true if the configured `node` may have joined the cluster after `known` (T10). `self`
     /// must be the poll of its members.
-    pub(crate) fn possible_members(
-        &self,
-        known: &View,
-        mut configured: Vec<NodeHandle>,
-    ) -> Vec<NodeHandle> {
-        configured.retain(|it| self.is_possible_member(known, it));
-        configured
-    }
-
-    /// Returns true if `node` is one of the [possible members](Self::possible_members).
     pub(crate) fn is_possible_member(&self, known: &View, node: &NodeHandle) -> bool {
         may_have_joined(known, (&node.name, &node.node.address()), |name| {
             self.status(name)

@@ -9,8 +9,8 @@ use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, 
 use crate::clock;
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
 use crate::cluster::fan_out::send_all;
-use crate::cluster::names::refuse_moved_members;
 use crate::cluster::nodes::NodeHandle;
+use crate::cluster::non_members::{NonMembers, refuse_moved_members};
 use crate::cluster::progress::Listener;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
@@ -240,8 +240,8 @@ impl Rebalancer {
             if registry.verify_aliases(&view_nodes.view, &snapshot).await? {
                 continue;
             }
-            others = snapshot.possible_members(&view_nodes.view, registry.seeds());
-            let outside = ClusterSnapshot::poll_all(&others).await;
+            others = NonMembers::new(&view_nodes.view, &snapshot, registry, true);
+            let outside = ClusterSnapshot::poll_all(&others.handles).await;
             let Some(later) = later_view(&view_nodes.view, &snapshot, &outside).await? else {
                 break (snapshot, outside);
             };
@@ -255,14 +255,14 @@ impl Rebalancer {
                 .index_of(name)
                 .or(first_known.index_of(name))
                 .is_none()
-                && others.iter().all(|it| *it.name != **name)
+                && !others.requires(name)
         };
         if let Some(name) = abandoned.iter().find(is_unknown) {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
         }
         let topology = remaining_topology(&before, &abandoned, changes)?;
         let refusing = refusing_at_alias(&abandoned, registry).await;
-        let mut answering = [view_nodes.handles(), &others].concat();
+        let mut answering = [view_nodes.handles(), &others.handles].concat();
         answering.retain(|it| {
             abandoned.contains(&*it.name)
                 && (has_replied(&snapshot, it)
@@ -282,7 +282,7 @@ impl Rebalancer {
         check_all_replied(&left, &snapshot)?;
         // T10: any other router has made this check when it connected.
         if membership.options.is_for_force {
-            check_all_replied(others.iter().filter(is_left), &outside)?;
+            check_all_replied(others.blocking(&outside).filter(is_left), &outside)?;
         }
         let foreign = snapshot.foreign_views(&before, Some(&outside)).await?;
         let configured = &membership.options.topology;

@@ -227,6 +227,7 @@ impl RouterBuilder {
             has_adopted_prefix: false,
             retired_seeds: 0,
             remembered,
+            awaits_slow_seeds: false,
             is_for_force: config.is_for_force,
         };
         establish(&config, options, Arc::new(registry)).await

@@ -1,10 +1,13 @@
 //! Nodes that are configured at another address than the view's (PROTOCOL C11).
 
+use std::time::Duration;
+
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 
 use crate::membership::SHORT;
 use crate::missed_changes::FORCE;
+use crate::refusing::restart_loading;
 use crate::snapshots::{change, save, succeed};
 use crate::testbed::Testbed;
 
@@ -64,11 +67,75 @@ fn a_force_is_refused_while_the_node_replies_with_an_error_at_its_new_address() 
     let urls = testbed.urls();
     let _only_client = refuse_new_clients(&testbed.servers[0]);
     let both_addresses = vec![old, urls[1].clone(), urls[0].clone()];
-    for (urls, expected) in [(urls, "--risk-two-holders"), (both_addresses, "clients")] {
+    for (urls, expected) in [
+        (urls, "--risk-two-holders"),
+        (both_addresses, "nothing was done: node c "),
+    ] {
         testbed.configure(&urls, 1, SHORT);
         let run = testbed.shell(&format!("{FORCE} --abandon a"));
         assert!(run.code != 0 && run.stderr.contains(expected), "{run:?}");
     }
+}
+
+#[test]
+fn a_bootstrap_and_a_force_notice_a_moved_node_that_replies_slowly() {
+    let (mut testbed, empty) = (Testbed::new(4, 1), RedisServer::start());
+    let target = Target::new(testbed.servers[0].socket());
+    let old = Proxy::on(
+        testbed.file().with_extension("sock"),
+        target.clone(),
+        Mode::Pass,
+    );
+    let mut urls = testbed.urls();
+    urls[0] = old.url();
+    testbed.configure(&urls, 1, SHORT);
+    succeed(&testbed, "ringlock init --now");
+    target.set(empty.socket());
+    // With the handshake, this exceeds the 250 ms that a working cluster's last node gets.
+    let new = Proxy::start(testbed.servers[0].socket(), Duration::from_millis(150));
+    urls.push(new.url());
+    testbed.configure(&urls, 1, SHORT);
+    let force = format!("{FORCE} --abandon a");
+    // First half of the members are intact, and then fewer.
+    for lost in [1, 2] {
+        testbed.servers[lost].restart();
+        for (mode, command) in [(Mode::Pass, "ringlock exec k -- true"), (Mode::Cut, &force)] {
+            old.set(mode);
+            let run = testbed.shell(command);
+            assert!(
+                run.code != 0 && run.stderr.contains("it has the state of node a"),
+                "{run:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_drained_server_blocks_a_bootstrap_while_it_is_busy_but_not_once_it_is_down() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    succeed(&testbed, "ringlock drain c");
+    testbed.servers[1].restart();
+    let _only_client = refuse_new_clients(&testbed.servers[2]);
+    let run = testbed.shell("ringlock readmit --wait");
+    assert!(
+        run.code != 0 && run.stderr.contains("not in the known view"),
+        "{run:?}"
+    );
+    assert!(!run.stderr.contains("no node of the cluster"), "{run:?}");
+    testbed.servers[2].kill();
+    succeed(&testbed, "ringlock readmit --wait");
+}
+
+#[test]
+fn a_bootstrap_waits_for_a_drained_server_to_load_its_data() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    succeed(&testbed, "ringlock drain c");
+    let epoch = testbed.epoch();
+    testbed.servers[1].restart();
+    testbed.amend("connect_timeout = \"1s\"", "connect_timeout = \"30s\"");
+    restart_loading(&mut testbed.servers[2], 5);
+    succeed(&testbed, "ringlock exec k -- true");
+    assert!(testbed.epoch() > epoch);
 }
 
 #[test]
@@ -123,5 +190,17 @@ fn a_copy_of_a_node_is_noticed_whichever_address_sorts_first() {
             urls.join(",")
         ));
         assert!(run.stderr.contains("it has the state of node a"), "{run:?}");
+    }
+}
+
+#[test]
+fn status_and_doctor_name_the_node_at_a_second_address() {
+    let (testbed, old) = with_unrecorded_move();
+    let urls = testbed.urls();
+    testbed.configure(&[old, urls[1].clone(), urls[0].clone()], 1, SHORT);
+    for command in ["status", "doctor"] {
+        let (human, _) = testbed.both(&[command], 4);
+        assert!(human.contains("it has the state of node a"), "{human}");
+        assert!(!human.contains("--abandon"), "{human}");
     }
 }

@@ -33,7 +33,7 @@ impl Testbed {
     }
 
     /// Replaces a part of the configuration.
-    fn amend(&self, from: &str, to: &str) {
+    pub(crate) fn amend(&self, from: &str, to: &str) {
         let file = std::fs::read_to_string(self.file()).unwrap();
         assert!(file.contains(from), "{file}");
         std::fs::write(self.file(), file.replace(from, to)).unwrap();

@@ -56,9 +56,14 @@ fn read_only(server: &mut RedisServer) {
 }
 
 fn loading(server: &mut RedisServer) {
+    // Long enough for two commands and a call on a busy machine.
+    restart_loading(server, 40);
+}
+
+/// Restarts the server with `keys` more keys, and returns while it loads them. Each takes 0.2 s.
+pub(crate) fn restart_loading(server: &mut RedisServer, keys: usize) {
     run(server, &["CONFIG", "SET", "rdbcompression", "no"]);
-    // Each takes 0.2 s: as long as two commands and a call need on a busy machine.
-    for key in 0..40 {
+    for key in 0..keys {
         run(server, &["SETRANGE", &format!("big{key}"), "2200000", "x"]);
     }
     run(server, &["SAVE"]);

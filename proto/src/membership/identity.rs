@@ -67,9 +67,15 @@ pub fn moved_member<'s>(
 ) -> Option<NodeIndex> {
     let node = identify(view, status).filter(|_| view.index_of(name).is_none())?;
     let member = view.member(node);
-    let is_reached = member.address == address
-        || member_status(&member.name).is_some_and(|it| it.incarnation == status.incarnation);
+    let is_reached =
+        member.address == address || are_from_one_server(member_status(&member.name), Some(status));
     (!is_reached).then_some(node)
+}
+
+/// Returns true if there are two replies, and one server has sent both.
+pub fn are_from_one_server(one: Option<&NodeStatus>, other: Option<&NodeStatus>) -> bool {
+    one.zip(other)
+        .is_some_and(|(one, other)| one.incarnation == other.incarnation)
 }
 
 /// Returns the member of `view` at `address`, if there is exactly one.
@@ -194,10 +200,9 @@ pub fn rejects_alias(
 ) -> bool {
     let is_node = |status: &NodeStatus| identifies(view, node, status);
     // Where both addresses lead to one server the alias stays: it may name sentinels (T9).
-    let both = at_alias.zip(at_view_address);
     if at_alias.is_some_and(|status| is_listed(view, node, status))
         || evidence != AliasEvidence::OtherDatabase
-            && both.is_some_and(|(one, other)| one.incarnation == other.incarnation)
+            && are_from_one_server(at_alias, at_view_address)
     {
         return false;
     }

@@ -27,10 +27,7 @@ pub fn may_have_joined<'s>(
     configured: (&str, &str),
     status: impl Fn(&str) -> Option<&'s NodeStatus>,
 ) -> bool {
-    !view
-        .members()
-        .any(|member| is_same_node(member, configured))
-        && may_be_outdated(view, status)
+    is_non_member(view, configured) && may_be_outdated(view, status)
 }
 
 /// Returns true if a bootstrap must also quarantine the server of a node that [`may_have_joined`],
@@ -98,6 +95,11 @@ pub fn prefers_stored<'s>(
     stored.id().epoch > view.id().epoch
         && may_leave
         && (needs_bootstrap || may_be_outdated(view, &status))
+}
+
+/// Returns true if no member of `view` has the name or the address of a configured node.
+pub fn is_non_member(view: &View, configured: (&str, &str)) -> bool {
+    !view.members().any(|it| is_same_node(it, configured))
 }
 
 /// Returns true if the configured node has the name or the address of `member`.

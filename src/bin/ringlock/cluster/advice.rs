@@ -89,6 +89,9 @@ impl Advice {
                 self.if_lost.join("`, then `")
             ));
         }
+        if lines.is_empty() && !self.lost.is_empty() {
+            lines.push("next: `ringlock doctor` shows why the nodes cannot be reached".into());
+        }
         lines
     }
 }
@@ -100,7 +103,11 @@ impl ClusterSnapshot<'_> {
         let init = init_policy::resolve(init, false).unwrap_or(init);
         let stored = self.stored_view();
         let mut advice = Advice::default();
-        if self.served_elsewhere().is_some() {
+        // The configuration must be corrected first.
+        let mut reports = self.server_reports.iter();
+        if self.served_elsewhere().is_some()
+            || reports.any(|it| it.second_address_of(self).is_some())
+        {
             return advice;
         }
         advice.is_forcing = self.is_forcing();

@@ -2,38 +2,42 @@
 //! names, and a file written later may use different ones.
 
 use ringlock::Config;
-use ringlock::proto::membership::identity::{identify, member_at};
+use ringlock::proto::membership::identity::{identify, is_listed};
+use ringlock::proto::membership::names::{ConfiguredNode, renamed_members};
 use ringlock::proto::membership::shortfall::Shortfall;
 use ringlock::proto::membership::view::View;
 
 use super::{ClusterSnapshot, ServerReport, key_prefix};
 
-/// Renames each server to its name in the cluster, identifying it by its nonce, or else by its address.
+/// Renames each server to its name in the cluster, as a router does.
 pub(super) fn adopt_cluster_names(view: &View, server_reports: &mut [ServerReport<'_>]) {
-    let is_stranger = |report: &&mut ServerReport<'_>| view.index_of(&report.name).is_none();
-    for report in server_reports.iter_mut().filter(is_stranger) {
-        let seen = report.seen.as_ref().ok();
-        let nonce = seen.and_then(|seen| seen.status.nonce.as_ref());
-        if let Some(node) = view.indices().find(|&node| Some(view.nonce(node)) == nonce) {
-            report.name.clone_from(&view.member(node).name);
-        }
-    }
-    let mut taken: Vec<_> = server_reports
+    let configured: Vec<_> = server_reports
         .iter()
-        .filter_map(|it| view.index_of(&it.name))
+        .map(|report| ConfiguredNode {
+            name: &report.name,
+            address: report.node.server.address(),
+            status: report.seen.as_ref().ok().map(|seen| &seen.status),
+        })
         .collect();
-    for report in server_reports.iter_mut().filter(is_stranger) {
-        let identified = report
-            .seen
-            .as_ref()
-            .ok()
-            .and_then(|it| identify(view, &it.status));
-        if let Some(node) = identified.or_else(|| member_at(view, &report.node.server.address()))
-            && !taken.contains(&node)
-        {
-            taken.push(node);
-            report.name.clone_from(&view.member(node).name);
-        }
+    for (index, node) in renamed_members(view, &configured) {
+        server_reports[index]
+            .name
+            .clone_from(&view.member(node).name);
+    }
+}
+
+impl ServerReport<'_> {
+    /// Returns the member that this server may be, although another address has that member's name.
+    /// A mere copy of a member that is intact does not count.
+    pub(crate) fn second_address_of<'s>(
+        &self,
+        snapshot: &'s ClusterSnapshot<'_>,
+    ) -> Option<&'s str> {
+        let (view, status) = (snapshot.view.as_ref()?, &self.seen.as_ref().ok()?.status);
+        let node = identify(view, status).filter(|_| view.index_of(&self.name).is_none())?;
+        let name = &*view.member(node).name;
+        let is_intact = |status| is_listed(view, node, status);
+        (is_intact(status) || !snapshot.status(name).is_some_and(is_intact)).then_some(name)
     }
 }
 

@@ -234,6 +234,13 @@ fn state(
     if let Err(error) = seen.facts.check() {
         return (State::Unsuitable, Some(error.to_string()));
     }
+    if let Some(member) = report.second_address_of(snapshot) {
+        let reason = format!(
+            "it has the state of node {}, which is configured at another address: list only the server that the other processes use",
+            printable(member.as_bytes())
+        );
+        return (State::Foreign, Some(reason));
+    }
     let (name, newest) = (&*report.name, snapshot.view.as_ref());
     let known = newest.map(View::id);
     let listed = newest.and_then(|view| Some(view.nonce(view.index_of(name)?)));

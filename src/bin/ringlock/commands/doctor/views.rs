@@ -29,6 +29,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
             State::Quarantined | State::Absent | State::Foreign => {
                 let remedy = match snapshot.address_in_view(server_report) {
                     Some(address) => format!("set the node's url to {address}, or to another address of that server; if that server is gone, replace the node under a new name with `ringlock plan replace`"),
+                    None if server_report.second_address_of(snapshot).is_some() => "if the node has moved, keep its old address closed until `ringlock plan move` has been applied".into(),
                     None if !snapshot.is_member(&server_report.name) => "see \"Two clusters\" in the guide's chapter on changing the nodes".into(),
                     None if state == State::Foreign => "point the node's url at its current server; if no other cluster uses this server, empty it, and a running router readmits it".into(),
                     None => remedy.clone(),

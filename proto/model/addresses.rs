@@ -1,0 +1,101 @@
+//! Scenarios in which a process reaches an empty server in place of the key's owner, and knows a
+//! second address at which the real owner still runs (C11).
+
+use std::ops::Range;
+use std::time::Duration;
+
+use ringlock_proto::membership::bootstrap::Goal;
+use ringlock_proto::membership::identity::{AliasEvidence, moved_member, rejects_alias};
+use ringlock_proto::membership::non_members::ReplyPolicy;
+use ringlock_proto::node::message::NodeErrorKind;
+
+use crate::cluster::{home_of, member};
+use crate::deployments::FAILOVER_OF_ONE;
+use crate::faults;
+use crate::properties::{Claim, Seen};
+use crate::scenario::{Loss, Mutant, Scenario, Source};
+use crate::scenarios::each_holds;
+use crate::world::{Explored, World};
+
+/// How a process knows the address of the real owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SecondAddress {
+    /// It is the view's address, and the configured one is outdated.
+    InView,
+    /// It is configured under another name, and replies later than the members.
+    Slow,
+    /// It is configured under another name, and accepts no more clients.
+    Busy,
+}
+
+/// A file has an outdated address for one of two nodes, and an empty server runs there.
+pub(crate) const OUTDATED_ALIAS: Scenario = Scenario {
+    name: "an empty server at an outdated address",
+    nodes: 2,
+    loss: Some(Loss::Replacement),
+    finds_replaced_from: None,
+    horizon: 3,
+    prompt: &[0, 1],
+    starters: &[1],
+    sources: &[Source::TwoAddresses(SecondAddress::InView)],
+    claims: &[Claim::Exclusion],
+    coverage: &[Seen::GrantedByReplaced, Seen::Refused],
+    ..FAILOVER_OF_ONE
+};
+
+/// The owner has moved without a plan, and a process lists both its old and its new address.
+pub(crate) const MOVED_AND_SLOW: Scenario = Scenario {
+    name: "a moved node that replies slowly",
+    sources: &[Source::TwoAddresses(SecondAddress::Slow)],
+    ..OUTDATED_ALIAS
+};
+
+/// After the same move, the owner serves only the clients that it already has.
+pub(crate) const MOVED_AND_BUSY: Scenario = Scenario {
+    name: "a moved node that is busy",
+    sources: &[Source::TwoAddresses(SecondAddress::Busy)],
+    ..OUTDATED_ALIAS
+};
+
+impl Explored {
+    /// Returns the goal of restarting the first view with the empty server. `None` if the `second`
+    /// address keeps the process from that.
+    pub(crate) fn goal_with_second_address(
+        &self,
+        world: &World,
+        second: SecondAddress,
+    ) -> Option<(Goal, Range<usize>)> {
+        let view = &self.first;
+        let owner = faults::status(&world.replaced.as_ref()?.0);
+        let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
+        let status = |name: &str| statuses.get(home_of(name));
+        let policy = match self.scenario.mutant {
+            Some(Mutant::NonMembersSkipped) => ReplyPolicy::Skip,
+            _ => ReplyPolicy::new(view, true, status),
+        };
+        let is_refused = match second {
+            SecondAddress::InView => {
+                let (node, evidence) = (member(view, 0)?, AliasEvidence::None);
+                let at_alias = statuses.first();
+                rejects_alias(view, node, at_alias, Some(&owner), evidence)
+                    && !self.scenario.is(Mutant::AliasTrusted)
+            }
+            SecondAddress::Slow => {
+                policy != ReplyPolicy::Skip
+                    && moved_member(view, ("new", "new address"), &owner, status).is_some()
+            }
+            SecondAddress::Busy => policy.is_blocked_by(NodeErrorKind::Overloaded),
+        };
+        if is_refused {
+            self.see(Seen::Refused);
+            return None;
+        }
+        self.restart_goal(world, view, Duration::ZERO)
+    }
+}
+
+each_holds! {
+    an_outdated_alias_breaks_no_claim: OUTDATED_ALIAS,
+    a_slow_moved_node_breaks_no_claim: MOVED_AND_SLOW,
+    a_busy_moved_node_breaks_no_claim: MOVED_AND_BUSY,
+}

@@ -1,0 +1,101 @@
+//! Checks the configured nodes outside a view, for a connect or a `force` (PROTOCOL C11, T10).
+
+use std::sync::Arc;
+
+use crate::cluster::nodes::NodeHandle;
+use crate::cluster::registry::NodeRegistry;
+use crate::cluster::snapshot::ClusterSnapshot;
+use crate::error::{Cause, Error, NodeCause};
+use crate::proto::membership::identity::moved_member;
+use crate::proto::membership::missed_change::is_non_member;
+use crate::proto::membership::non_members::ReplyPolicy;
+use crate::proto::membership::view::View;
+use crate::proto::node::message::{NodeError, NodeErrorKind};
+
+/// The configured nodes outside a view whose replies a process must wait for.
+pub(crate) struct NonMembers {
+    pub(crate) handles: Vec<NodeHandle>,
+    policy: ReplyPolicy,
+}
+
+impl NonMembers {
+    /// Selects the nodes, given the poll of the `members` of `view`.
+    pub(crate) fn new(
+        view: &View,
+        members: &ClusterSnapshot<'_>,
+        registry: &NodeRegistry,
+        will_bootstrap: bool,
+    ) -> Self {
+        let policy = ReplyPolicy::new(view, will_bootstrap, |name| members.status(name));
+        let mut handles = registry.seeds();
+        handles.retain(|it| {
+            policy != ReplyPolicy::Skip && is_non_member(view, (&it.name, &it.node.address()))
+        });
+        Self { handles, policy }
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.handles.iter().any(|it| *it.name == *name)
+    }
+
+    /// Returns true if the node `name` must either reply or be abandoned.
+    pub(crate) fn requires(&self, name: &str) -> bool {
+        self.policy == ReplyPolicy::Required && self.contains(name)
+    }
+
+    /// Returns the nodes that keep the process from continuing, given a `poll` that includes them.
+    pub(crate) fn blocking(&self, poll: &ClusterSnapshot<'_>) -> impl Iterator<Item = &NodeHandle> {
+        self.handles.iter().filter(|handle| {
+            poll.silent()
+                .iter()
+                .any(|it| it.node == handle.name && self.is_blocking(it))
+        })
+    }
+
+    /// Returns true if `failure` is of one of these nodes, and keeps the process from continuing.
+    fn is_blocking(&self, failure: &NodeCause) -> bool {
+        self.contains(&failure.node)
+            && matches!(&failure.cause, Cause::Failed(it) if self.policy.is_blocked_by(it.kind()))
+    }
+
+    /// Returns the failures of `poll`. Each blocking one says why its node is needed.
+    pub(crate) fn explain(&self, poll: &ClusterSnapshot<'_>) -> Vec<NodeCause> {
+        let explain = |failure: &NodeCause| match &failure.cause {
+            Cause::Failed(error) if self.is_blocking(failure) => {
+                let message = format!(
+                    "{error} (it is not in the known view, but the cluster may be using it; remove it from the configuration only if you know that it has left)"
+                );
+                node_cause(&failure.node, error.kind(), message)
+            }
+            _ => failure.clone(),
+        };
+        poll.silent().iter().map(explain).collect()
+    }
+}
+
+/// Fails if one of the `others` has the state of a member that `members` did not reach there.
+pub(crate) fn refuse_moved_members(
+    view: &View,
+    members: &ClusterSnapshot<'_>,
+    others: &ClusterSnapshot<'_>,
+) -> Result<(), Error> {
+    for (seed, status) in others.answers() {
+        let configured = (&*seed.name, &*seed.node.address());
+        if let Some(node) = moved_member(view, configured, status, |name| members.status(name)) {
+            let message = format!(
+                "it has the state of node {}, which the view or the configuration has at another address: list only the server that the other processes use; if the node has moved, keep its old address closed until `ringlock plan move` has been applied",
+                view.member(node).name
+            );
+            let cause = node_cause(&seed.name, NodeErrorKind::Unsuitable, message);
+            return Err(Error::Node(cause));
+        }
+    }
+    Ok(())
+}
+
+fn node_cause(node: &Arc<str>, kind: NodeErrorKind, message: String) -> NodeCause {
+    NodeCause {
+        node: Arc::clone(node),
+        cause: Cause::Failed(NodeError::new(kind, message)),
+    }
+}
