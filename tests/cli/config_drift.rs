@@ -294,3 +294,24 @@ fn doctor_warns_of_a_node_name_that_the_cluster_does_not_have() {
         "{human}"
     );
 }
+
+#[test]
+fn advice_repeats_the_file_but_not_a_url_list() {
+    let testbed = Testbed::new(1, 1);
+    let ringlock = format!("ringlock --config {}", testbed.file().display());
+    let advises = |command: &str, advice: &str| {
+        let run = testbed.shell(&format!("{command} 2>&1"));
+        assert!(run.stdout.contains(&format!("`{advice}`")), "{run:?}");
+    };
+    for command in ["doctor", "drain a"] {
+        advises(
+            &format!("{ringlock} {command}"),
+            &format!("{ringlock} init"),
+        );
+        let url = testbed.servers[0].url();
+        advises(
+            &format!("ringlock --nodes {url} {command}"),
+            "ringlock init",
+        );
+    }
+}

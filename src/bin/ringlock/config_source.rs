@@ -44,6 +44,15 @@ impl SourceOptions {
         self.config = later.config.or_else(|| self.config.take());
         self.urls = later.urls.or_else(|| self.urls.take());
     }
+
+    /// Adds `--config`, if given, to each command in `advice`, which could otherwise act on the
+    /// default file's cluster. `--nodes` is not added, because the list may be what is wrong.
+    pub(crate) fn qualify_with_file(&self, advice: &str) -> String {
+        match ConfigSource::named(self) {
+            Ok(Some(source @ ConfigSource::File { .. })) => source.qualify(advice),
+            _ => advice.into(),
+        }
+    }
 }
 
 /// The source of the configuration, and how it was selected.
@@ -134,6 +143,10 @@ impl ConfigSource {
             Some(rest) => command + rest,
             None => text.replace("`ringlock ", &format!("`{command}")),
         }
+    }
+
+    pub(crate) fn is_file(&self) -> bool {
+        matches!(self, Self::File { .. })
     }
 
     /// Reads the configuration without contacting any server.

@@ -104,7 +104,10 @@ fn main() -> ExitCode {
         Command::ExecProgram(options) => {
             exec::supervisor::become_command(&options).map_err(Failure::from)
         }
-        command => run(command, &cli.source, output),
+        command => run(command, &cli.source, output).map_err(|failure| Failure {
+            next: failure.next.map(|it| cli.source.qualify_with_file(&it)),
+            ..failure
+        }),
     };
     done.unwrap_or_else(|failure| output.fail(&failure))
 }
@@ -135,7 +138,7 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             Command::Ring(options) => options.offline,
             _ => false,
         };
-        let is_file = matches!(source, ConfigSource::File { .. });
+        let is_file = source.is_file();
         let config = if is_offline {
             source.checked()?
         } else {
@@ -143,12 +146,12 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
         };
         match command {
             Command::Init(options) => init::run(&options, config, output).await,
-            Command::Plan(options) => plan::run(&options, config, is_file, output).await,
+            Command::Plan(options) => plan::run(&options, config, &source, output).await,
             Command::Apply(options) => apply::run(&options, config, output).await,
             Command::Resume(options) => resume::run(&options, config, output).await,
             Command::Abort(options) => abort::run(&options, config, output).await,
             Command::Seal(options) => seal::run(&options, config, &source, output).await,
-            Command::Drain(options) => drain::run(&options, config, output).await,
+            Command::Drain(options) => drain::run(&options, config, &source, output).await,
             Command::Force(options) => force::run(&options, config, output).await,
             Command::Readmit(options) => readmit::run(&options, config, is_file, output).await,
             Command::RaiseFences(options) => raise_fences::run(&options, config, output).await,

@@ -62,6 +62,9 @@ pub(crate) async fn run(
             Err(failure) => report.nodes(failure),
         }
     }
+    for remedy in report.checks.iter_mut().filter_map(|it| it.remedy.as_mut()) {
+        *remedy = source.qualify_with_file(remedy);
+    }
     if !options.quiet {
         output.list(
             &report,

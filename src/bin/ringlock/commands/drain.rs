@@ -6,6 +6,7 @@ use clap::Args;
 use ringlock::{Change, Config, Plan};
 
 use crate::change_run::{self, ChangeOptions};
+use crate::config_source::ConfigSource;
 use crate::output::{Failure, Output};
 
 /// Take a node out of service while locks stay available.
@@ -29,6 +30,7 @@ pub(crate) struct Options {
 pub(crate) async fn run(
     options: &Options,
     config: Config,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let mut drained = None;
@@ -48,9 +50,9 @@ pub(crate) async fn run(
     .await?;
     if let Some(node) = drained {
         let addition = node.addition();
-        output.note(&format!(
+        output.note(&source.qualify(&format!(
             "next, to bring it back: `ringlock plan {addition} --out plan.json`"
-        ));
+        )));
     }
     Ok(code)
 }

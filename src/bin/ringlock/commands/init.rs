@@ -86,27 +86,33 @@ pub(crate) async fn run(
     let before = cluster.snapshot().await?;
     before.check_allowed()?;
     if let Some(served) = served(&config, &before)? {
-        output.report(&served, |served| {
-            format!(
-                "the cluster is already initialized: view {} is active on {}",
-                served.view,
-                served.nodes.join(", ")
-            )
-        })?;
-        return Ok(ExitCode::SUCCESS);
+        return report_unchanged(&served, output);
     }
     config.router.init = if options.now { Init::Now } else { Init::Wait };
     let view = connect(config.clone(), None, output).await?.view();
     // Another process may have finished the bootstrap with its own settings.
     check_key_prefix(&config, &view)?;
+    if before.view.is_none_or(|before| before.id() != view.id()) {
+        return report_initialized(&view, output);
+    }
     // A router also connects to a cluster that it cannot bootstrap yet.
-    let is_unchanged = before.view.is_some_and(|before| before.id() == view.id());
-    if is_unchanged && working_view(&cluster.snapshot().await?).is_none() {
+    if working_view(&cluster.snapshot().await?).is_none() {
         let message = "the cluster was not bootstrapped: too few nodes serve its view, and some cannot be used at their addresses in that view";
         return Err(Failure::new(Exit::Failed, message)
             .next("bring back the nodes that `ringlock status` names, then repeat the command"));
     }
-    report_initialized(&view, output)
+    report_unchanged(&InitReport::from_view(&view), output)
+}
+
+fn report_unchanged(served: &InitReport, output: Output) -> Result<ExitCode, Failure> {
+    output.report(served, |served| {
+        format!(
+            "the cluster is already initialized: view {} is active on {}",
+            served.view,
+            served.nodes.join(", ")
+        )
+    })?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the served view, if enough members serve it and no bootstrap is due.

@@ -18,7 +18,7 @@ use self::changes::{ChainedChange, ChangeCommand};
 use crate::change_run::DURABLE_ADVICE;
 use crate::checklist::CheckStatus;
 use crate::cluster::{Cluster, key_prefix};
-use crate::config_source::SourceOptions;
+use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::connect;
 use crate::output::{Exit, Failure, FormatOptions, Output};
 use ringlock::proto::escape::shell_quote;
@@ -108,7 +108,7 @@ impl Options {
 pub(crate) async fn run(
     options: &Options,
     config: Config,
-    is_file: bool,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let PlanOptions { fenced, out } = &options.saving;
@@ -143,7 +143,7 @@ pub(crate) async fn run(
         .plan(changes.collect::<Vec<_>>())
         .await?;
     let order = safe_order(&config, &plan, other_logins);
-    check_durations(config, is_file, &plan)?;
+    check_durations(config, source.is_file(), &plan)?;
     check_fenced(fenced, &plan)?;
     let plan = plan.fenced(fenced.iter().cloned());
     if let Some(path) = out {
@@ -155,10 +155,10 @@ pub(crate) async fn run(
         preflight::count_moving_locks(&mut members, &plan).await?
     };
     let path = out.as_deref().unwrap_or(Path::new("plan.json"));
-    let apply = format!(
+    let apply = source.qualify(&format!(
         "`ringlock apply {}`",
         shell_quote(&path.display().to_string())
-    );
+    ));
     let described = |plan: &Plan| {
         let mut text = format!("{plan}\n{moving}\n");
         if !findings.checks.is_empty() {
