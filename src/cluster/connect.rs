@@ -56,9 +56,10 @@ pub(crate) async fn establish(
             error => Err(error),
         });
         let error = match round? {
-            Round::Connected(view, handles) => {
+            Round::Connected(view) => {
                 options.remembered = None;
-                registry.check_on_data_loss(view.on_data_loss())?;
+                config_check::compare(options, &view, &registry.seeds()).await?;
+                let handles = registry.members(&view)?;
                 config_check::report(options, &view, &registry.seeds());
                 return Ok((*view, handles));
             }
@@ -137,15 +138,10 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     }
     if is_served {
         snapshot.check_one_cluster(&known).await?;
-        config_check::compare(options, &known, &seeds).await?;
     }
     let round = join(options, known, &snapshot, registry).await?;
-    if let Round::Connected(view, _) = &round {
+    if let Round::Connected(view) = &round {
         options.retired_seeds = retired_count(&snapshot, view);
-    }
-    // A stored view is compared once it is served: only then can a plan change it.
-    if let (false, Round::Connected(view, _)) = (is_served, &round) {
-        config_check::compare(options, view, &seeds).await?;
     }
     Ok(round)
 }
@@ -195,6 +191,9 @@ async fn join(
     let mut first_round = Some(seeds);
     loop {
         options.remembered = Some(known.clone());
+        if config_check::adopt_key_prefix(options, &known, registry)? {
+            return Ok(Round::Changed);
+        }
         let handles = registry.members_to_ask(&known)?;
         for handle in &handles {
             // A2: the cluster's setting applies from now on, also to a bootstrap.
@@ -238,6 +237,10 @@ async fn join(
         if let Some(stored) = snapshot.later_view_stored_on(seeds, &known).await? {
             known = stored;
             continue;
+        }
+        // A stored view is compared once it is served: only then can a plan change it.
+        if [snapshot.newest(), seeds.newest()].contains(&Some(known.id())) {
+            config_check::compare(options, &known, &registry.seeds()).await?;
         }
         if !snapshot.can_vote(&known) {
             refuse_moved_members(&known, snapshot, seeds)?;
@@ -316,7 +319,7 @@ async fn join_latest(
     }
     let handles = registry.members_to_ask(&known)?;
     driver::catch_up(&known, &handles, members);
-    Ok(Round::Connected(Box::new(known), handles))
+    Ok(Round::Connected(Box::new(known)))
 }
 
 /// Returns true if waiting cannot make the node accept a bootstrap.

@@ -38,11 +38,6 @@ impl NonMembers {
         self.handles.iter().any(|it| *it.name == *name)
     }
 
-    /// Returns true if the node `name` must either reply or be abandoned.
-    pub(crate) fn requires(&self, name: &str) -> bool {
-        self.policy == ReplyPolicy::Required && self.contains(name)
-    }
-
     /// Returns the nodes that keep the process from continuing, given a `poll` that includes them.
     pub(crate) fn blocking(&self, poll: &ClusterSnapshot<'_>) -> impl Iterator<Item = &NodeHandle> {
         self.handles.iter().filter(|handle| {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::cluster::alias::AliasedNode;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, substitute};
+use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, RouterConfig, substitute};
 use crate::node::{MemoryNode, Node};
 use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::view::View;
@@ -24,7 +24,8 @@ pub(crate) struct NodeRegistry(Mutex<Contents>);
 struct Contents {
     config: Config,
     known: BTreeMap<String, KnownNode>,
-    /// The key prefix that the router's first view recorded.
+    /// The key prefix that a view may record. With a default or adopted prefix that is the router's
+    /// own, and otherwise the first one that the router finds.
     cluster_prefix: Option<String>,
 }
 
@@ -89,10 +90,12 @@ impl NodeRegistry {
                 nodes.insert(node.name.clone(), known);
             }
         }
+        let prefix = &config.router.key_prefix;
+        let is_default = *prefix == RouterConfig::default().key_prefix;
         Ok(Self(Mutex::new(Contents {
             config: config.clone(),
             known: nodes,
-            cluster_prefix: None,
+            cluster_prefix: is_default.then(|| encode_key_prefix(prefix)),
         })))
     }
 
@@ -128,6 +131,7 @@ impl NodeRegistry {
     /// Replaces the configured nodes with nodes that use `prefix`.
     pub(crate) fn set_key_prefix(&self, prefix: &str) -> Result<(), ConfigError> {
         let mut contents = self.0.lock();
+        contents.cluster_prefix = Some(encode_key_prefix(prefix));
         let Contents { config, known, .. } = &mut *contents;
         config.router.key_prefix = prefix.into();
         config.check()?;
@@ -218,13 +222,13 @@ impl NodeRegistry {
     /// at the view's address, with the credentials of the first configured node that has any.
     pub(crate) fn members(&self, view: &View) -> Result<Vec<NodeHandle>, ConfigError> {
         self.check_on_data_loss(view.on_data_loss())?;
+        self.0.lock().check_key_prefix(view)?;
         self.members_to_ask(view)
     }
 
-    /// Like [`members`](Self::members), for a view that this router may restart with its own
-    /// `on_data_loss` instead of following it.
+    /// Like [`members`](Self::members), for a view that a connect may yet leave or restart, so that
+    /// its settings need not be acceptable.
     pub(crate) fn members_to_ask(&self, view: &View) -> Result<Vec<NodeHandle>, ConfigError> {
-        self.0.lock().check_key_prefix(view)?;
         view.members()
             .zip(view.indices())
             .map(|(it, node)| self.node(&it.name, &it.address, Some(view.nonce(node))))

@@ -255,7 +255,7 @@ impl Rebalancer {
                 .index_of(name)
                 .or(first_known.index_of(name))
                 .is_none()
-                && !others.requires(name)
+                && (snapshot.can_vote(&before) || !others.contains(name))
         };
         if let Some(name) = abandoned.iter().find(is_unknown) {
             return Err(RebalanceError::UnknownNode { name: name.clone() });

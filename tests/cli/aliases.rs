@@ -127,6 +127,14 @@ fn a_drained_server_blocks_a_bootstrap_while_it_is_busy_but_not_once_it_is_down(
 }
 
 #[test]
+fn a_force_may_abandon_a_drained_node_while_half_of_the_members_are_intact() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    succeed(&testbed, "ringlock drain c");
+    testbed.servers[1..].iter_mut().for_each(RedisServer::kill);
+    succeed(&testbed, &format!("{FORCE} --abandon b --abandon c"));
+}
+
+#[test]
 fn a_bootstrap_waits_for_a_drained_server_to_load_its_data() {
     let mut testbed = Testbed::short(3, 3, 1);
     succeed(&testbed, "ringlock drain c");

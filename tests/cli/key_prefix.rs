@@ -4,8 +4,10 @@ use std::io::BufRead;
 
 use ringlock::proto::membership::identity::stored_view;
 use ringlock::proto::membership::view::View;
+use ringlock_test_support::RedisServer;
 
 use crate::membership::SHORT;
+use crate::snapshots::succeed;
 use crate::testbed::{Job, TOKEN, Testbed, until};
 
 /// A cluster of one node with this prefix, on which `job` is locked.
@@ -83,22 +85,40 @@ fn a_prefix_too_long_for_the_view_must_be_configured() {
     assert!(run.stderr.contains("set key_prefix in a file"), "{run:?}");
 }
 
-#[test]
-fn doctor_warns_of_a_view_without_a_key_prefix() {
-    let testbed = Testbed::short(1, 1, 1);
-    let mut client = testbed.servers[0].client();
+/// Rewrites the server's view as an earlier version's bootstrap leaves it, and `age` epochs lower.
+fn drop_prefix_record(server: &RedisServer, age: u32) {
+    let mut client = server.client();
     let document: String = redis::Cmd::hget("ringlock!m", "doc")
         .query(&mut client)
         .unwrap();
     let view = stored_view(&document).unwrap();
     let mut topology = view.topology().clone();
     topology.cluster = "c0ffee".into();
-    let view = View::stable(view.id().epoch, topology, &view.nonces()).unwrap();
+    let view = View::stable(view.id().epoch - age, topology, &view.nonces()).unwrap();
     redis::pipe()
         .set("ringlock!id", view.id().to_string())
         .hset("ringlock!m", "doc", &**view.document())
         .exec(&mut client)
         .unwrap();
+}
+
+#[test]
+fn the_prefix_is_adopted_through_a_drained_node_whose_view_has_none() {
+    let testbed = Testbed::with_times(2, 2, 1, &format!("{SHORT}\nkey_prefix = \"lock/\""));
+    succeed(&testbed, "ringlock drain b");
+    drop_prefix_record(&testbed.servers[1], 1);
+    redis::Cmd::pset_ex("lock/job", TOKEN, 600_000)
+        .exec(&mut testbed.servers[0].client())
+        .unwrap();
+    let drained = testbed.servers[1].url();
+    let run = testbed.shell(&format!("ringlock --nodes {drained} exec -n job -- true"));
+    assert_eq!(run.code, 6, "{run:?}");
+}
+
+#[test]
+fn doctor_warns_of_a_view_without_a_key_prefix() {
+    let testbed = Testbed::short(1, 1, 1);
+    drop_prefix_record(&testbed.servers[0], 0);
     let (text, _) = testbed.both(&["doctor"], 0);
     assert!(text.contains("without a key_prefix"), "{text}");
 }

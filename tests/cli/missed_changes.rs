@@ -99,6 +99,27 @@ fn a_force_needs_every_configured_node_unless_it_is_abandoned() {
 }
 
 #[test]
+fn the_configuration_is_compared_with_the_latest_view() {
+    for (max_ttl, code) in [("1s", 3), ("2s", 0)] {
+        let mut deployment = Deployment::new();
+        deployment.change_without_c("max-ttl 2s");
+        let Deployment { testbed, urls, .. } = &mut deployment;
+        for server in &mut testbed.servers[..2] {
+            save(server);
+            server.restart();
+        }
+        let settings = SHORT.replace("1s", max_ttl) + "\non_mismatch = \"refuse\"";
+        testbed.configure(&urls[..3], 1, &settings);
+        let run = testbed.shell("ringlock exec k -- true");
+        assert_eq!(
+            (run.code, run.stderr.contains("max_ttl")),
+            (code, code != 0),
+            "{run:?}"
+        );
+    }
+}
+
+#[test]
 fn a_force_continues_from_a_later_stored_view() {
     let mut deployment = Deployment::new();
     deployment.change_without_c("max-ttl 2s");

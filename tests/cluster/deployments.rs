@@ -12,7 +12,7 @@ use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::shim::{self, Shim};
 use ringlock_test_support::{KEY, RENEWED_TTL, RedisServer, eventually, ms, name, wait_until};
 
-use crate::rebalancing::key_of;
+use crate::rebalancing::{apply, key_of};
 
 const MAX_TTL: Duration = RENEWED_TTL;
 const VIEW_LEASE: Duration = Duration::from_secs(2);
@@ -323,6 +323,48 @@ async fn a_router_does_not_follow_a_cluster_that_was_recreated_with_another_pref
         link.set(Mode::Pass);
         until_refused(&own, "router.key_prefix").await;
     }
+}
+
+#[tokio::test]
+async fn the_router_that_created_a_cluster_does_not_follow_another_prefix() {
+    let (servers, urls) = servers(1, &[]);
+    let link = Proxy::in_mode(servers[0].socket(), Mode::Pass);
+    let own = with_prefix(&[link.url()]).connect().await.unwrap();
+    link.set(Mode::Cut);
+    servers[0].flush();
+    let other = builder(&urls).connect().await.unwrap();
+    let _held = other.acquire(KEY).keep_alive().await.unwrap();
+    link.set(Mode::Pass);
+    until_refused(&own, "router.key_prefix").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_router_that_created_a_cluster_follows_a_move() {
+    let (servers, urls) = servers(2, &[]);
+    let directory = tempfile::tempdir().unwrap();
+    let target = Target::new(servers[0].socket());
+    let old = Proxy::on(directory.path().join("a"), target.clone(), Mode::Pass);
+    let own = builder(&[old.url()]).connect().await.unwrap();
+    let operator = builder(&[old.url()]).connect().await.unwrap();
+    apply(
+        &operator,
+        [Change::Move {
+            node: name(0),
+            url: urls[0].clone(),
+        }],
+    )
+    .await;
+    let moved = operator.view().id();
+    operator.shutdown().await;
+    eventually(READMISSION_TIMEOUT, "it has the new view", || {
+        own.view().id() == moved
+    })
+    .await;
+    target.set(servers[1].socket());
+    old.hang_up();
+    servers[0].flush();
+    drop(own.acquire(KEY).wait(READMISSION_TIMEOUT).await.unwrap());
+    assert_eq!(nonce(&servers[1]), None);
 }
 
 /// The only router that remembers the cluster exits while it waits to restart it.

@@ -68,7 +68,7 @@ fn newcomer(cluster: &Cluster, index: usize) -> NodeConfig {
     }
 }
 
-async fn apply(router: &Router, changes: impl IntoIterator<Item = Change>) -> Report {
+pub(crate) async fn apply(router: &Router, changes: impl IntoIterator<Item = Change>) -> Report {
     let rebalancer = router.rebalancer();
     let plan = rebalancer.plan(changes).await.unwrap();
     println!("{plan}");

@@ -1,13 +1,13 @@
 //! The result of one attempt to connect.
 
-use crate::cluster::nodes::NodeHandle;
+use crate::cluster::bootstrap::Outcome;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Error, NodeCause};
 use crate::proto::membership::view::View;
 
 /// The result of polling the configured nodes once, and acting on their replies.
 pub(super) enum Round {
-    Connected(Box<View>, Vec<NodeHandle>),
+    Connected(Box<View>),
     /// A bootstrap has ended without a view, or the options were adapted.
     Changed,
     Refused(NodeCause),
@@ -25,6 +25,16 @@ impl Round {
         Self::Silent {
             answered: snapshot.answers().count(),
             causes: snapshot.silent().to_vec(),
+        }
+    }
+}
+
+impl From<Outcome> for Round {
+    fn from(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Started(view) => Self::Connected(view),
+            Outcome::Refused(cause) => Self::Refused(cause),
+            Outcome::Interrupted => Self::Changed,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::round::Round;
 use crate::clock;
-use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
+use crate::cluster::bootstrap::{self, BootstrapCaller};
 use crate::cluster::config_check;
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::recheck::restamp_delay;
@@ -67,7 +67,7 @@ pub(super) async fn restart_as_configured(
     };
     goal.cover(&snapshot.foreign_views(stored, None).await?, &[])?;
     let round = start(options, goal, registry, statuses).await?;
-    if let Round::Connected(view, _) = &round {
+    if let Round::Connected(view) = &round {
         config_check::report_override(stored, view);
     }
     Ok(Some(round))
@@ -106,11 +106,7 @@ async fn start(
 ) -> Result<Round, Error> {
     let seeds = registry.seeds();
     let outcome = bootstrap::run(goal, &seeds, statuses, registry, caller(options), drop).await?;
-    Ok(match outcome {
-        Outcome::Started(view) => Round::Connected(view, seeds),
-        Outcome::Refused(cause) => Round::Refused(cause),
-        Outcome::Interrupted => Round::Changed,
-    })
+    Ok(outcome.into())
 }
 
 /// Bootstraps the cluster of `known` with the topology of that view.
@@ -141,19 +137,12 @@ pub(super) async fn join_by_restart(
         clock::sleep_until(clock::now() + REPORT_INTERVAL).await;
         return Ok(Round::Changed);
     }
-    let mut handles = registry.members_to_ask(&known)?;
+    let handles = registry.members_to_ask(&known)?;
     // Even a member that still serves may have missed a change.
     goal.cover_missed_change(&options.topology);
     let others = context.possible_members;
     let outcome = restart(&known, &handles, others, goal, registry, caller(options)).await?;
-    Ok(match outcome {
-        Outcome::Started(view) => {
-            handles.truncate(view.len());
-            Round::Connected(view, handles)
-        }
-        Outcome::Refused(cause) => Round::Refused(cause),
-        Outcome::Interrupted => Round::Changed,
-    })
+    Ok(outcome.into())
 }
 
 /// Returns the caller of a bootstrap during a connect.
