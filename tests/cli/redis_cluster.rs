@@ -46,6 +46,7 @@ fn a_redis_cluster_becomes_nodes() {
     }
 
     one_primary_may_be_lost(&testbed, &cluster, &propose);
+    a_new_tag_may_share_a_primary(&testbed, &cluster, &seeds);
     the_next_host_is_that_of_the_slot(&testbed, &cluster);
 
     // Without hosts, replicas of a key may be on one server.
@@ -104,6 +105,7 @@ fn the_next_host_is_that_of_the_slot(testbed: &Testbed, cluster: &RedisCluster) 
     let (_, next) = drained.stderr.split_once("bring it back: ").unwrap();
     let run = testbed.shell(next.split('`').nth(1).unwrap());
     assert_eq!(run.code, 0, "{run:?}");
+    assert!(run.stdout.contains("has 3 of 6 nodes"), "{run:?}");
     let plan = std::fs::read_to_string(testbed.folder.path().join("plan.json")).unwrap();
     let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
     let host = |name: &str| {
@@ -112,6 +114,18 @@ fn the_next_host_is_that_of_the_slot(testbed: &Testbed, cluster: &RedisCluster) 
     };
     assert_eq!(host(&node), host(&neighbour));
     assert_eq!(testbed.shell("ringlock apply plan.json").code, 0);
+    let (doctor, _) = testbed.both(&["doctor"], 4);
+    assert!(doctor.contains("has 3 of 6 nodes"), "{doctor}");
+}
+
+/// The other keys on a primary are not the new node's, so a plan does not mention them.
+fn a_new_tag_may_share_a_primary(testbed: &Testbed, cluster: &RedisCluster, seeds: &str) {
+    let tag = cluster.tags(0).nth(2).unwrap();
+    let run = testbed.run(&["plan", "add", &tag, "--url", &format!("{seeds}?tag={tag}")]);
+    assert_eq!(run.code, 0, "{run:?}");
+    for warning in ["unrelated keys", "warn spread"] {
+        assert!(!run.stderr.contains(warning), "{run:?}");
+    }
 }
 
 /// The certificates and the names of the configuration apply to its proposal too.

@@ -15,7 +15,7 @@ use crate::cluster::{key_prefix, shutdown_advice};
 use crate::connection::connect;
 use crate::interrupts::Interrupts;
 use crate::node_text::NodeText;
-use crate::output::{Exit, Failure, Output, span};
+use crate::output::{Exit, Failure, HOW_TO_EMPTY, Output, span};
 use crate::progress::ProgressReporter;
 
 /// Options shared by the commands that run a membership change.
@@ -172,7 +172,7 @@ fn human(reported: &ChangeReport) -> String {
             format!("\nnode {name} was removed and has recorded its removal: {advice}")
         } else {
             format!(
-                "\nnode {name} was removed but has not recorded its removal: empty it before any other use"
+                "\nnode {name} was removed but has not recorded its removal: empty it before any other use ({HOW_TO_EMPTY})"
             )
         };
     }

@@ -12,6 +12,9 @@ use serde::Serialize;
 
 use crate::table::fold;
 
+/// Accompanies the advice to empty a server, because a flush may delete other data.
+pub(crate) const HOW_TO_EMPTY: &str = "if it is shared, see \"Emptying a server\" in the guide";
+
 /// The exit status of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -171,9 +174,9 @@ impl From<Error> for Failure {
                 .next("wait longer with --wait, or see who holds the permits with `ringlock locks --prefix`"),
             error if error.is_contention() => failure
                 .next("wait longer with --wait, or see who holds it with `ringlock locks --key KEY`"),
-            Error::ConflictingViews { .. } => failure.next(
-"find out which nodes the cluster has now; empty the server only if its view is outdated, or a key can have two holders",
-),
+            Error::ConflictingViews { .. } => failure.next(format!(
+                "find out which nodes the cluster has now; empty the server ({HOW_TO_EMPTY}) only if its view is outdated, or a key can have two holders"
+            )),
             error if lacks_data(error) => failure.next(
                 "`ringlock status` shows how long the node waits; if no router runs that long, use `ringlock readmit --wait`",
             ),

@@ -16,7 +16,7 @@ use ringlock::{NodeError, NodeErrorKind};
 use serde::Serialize;
 
 use super::{ClusterSnapshot, Inspection, Node, ServerReport};
-use crate::output::{printable, span};
+use crate::output::{HOW_TO_EMPTY, printable, span};
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -252,11 +252,11 @@ fn state(
         ),
         NodeState::Serving(view) if snapshot.is_in_other_cluster(seen) => (
             State::Foreign,
-            format!("it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here may be the wrong one: find out which cluster is the real one, and stop all clients of the other and wait for its max_ttl before you empty its servers"),
+            format!("it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here may be the wrong one: find out which cluster is the real one, and stop all clients of the other and wait for its max_ttl before you empty its servers ({HOW_TO_EMPTY})"),
         ),
         NodeState::Serving(view) if is_out => (
             State::Retired,
-            format!("it is not a member of the cluster, and serves view {view}: empty it before any other use"),
+            format!("it is not a member of the cluster, and serves view {view}: empty it before any other use ({HOW_TO_EMPTY})"),
         ),
         _ if is_out => (
             State::Retired,
@@ -297,7 +297,7 @@ pub(crate) fn shutdown_advice(address: &str) -> &'static str {
     if names_redis_cluster(address) {
         "its hash tag is no longer used, but keep its server running while that owns hash slots"
     } else {
-        "it can be shut down"
+        "it can be shut down once no configuration lists it"
     }
 }
 

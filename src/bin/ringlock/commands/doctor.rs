@@ -4,6 +4,7 @@ pub(crate) mod checks;
 mod data_loss;
 mod failover;
 mod node_list;
+pub(crate) mod spread;
 mod views;
 
 use std::process::ExitCode;
@@ -86,7 +87,10 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
             checks::check_cluster(&setup.config, &snapshot, report);
             data_loss::check(setup.on_data_loss, &setup.config, &snapshot, report);
             failover::check(&mut snapshot, report).await;
-            let Some(view) = &snapshot.view else { return };
+            let Some(view) = &snapshot.view else {
+                return spread::check(&setup.config.layout(), report);
+            };
+            spread::check(view.next().unwrap_or(view.topology()), report);
             node_list::check_key_prefix(&setup.key_prefix, &setup.config, view, report);
             if let Some(urls) = &setup.urls {
                 node_list::check(urls, &setup.config, view, report);

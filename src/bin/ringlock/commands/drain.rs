@@ -6,6 +6,8 @@ use clap::Args;
 use ringlock::{Change, Config, Plan};
 
 use crate::change_run::{self, ChangeOptions};
+use crate::checklist::Report;
+use crate::commands::doctor::spread;
 use crate::config_source::ConfigSource;
 use crate::output::{Failure, Output};
 
@@ -69,6 +71,11 @@ fn describe_removal(name: &str, plan: &Plan) -> String {
         };
         let share = moves.sets * 100.0;
         text += &format!("\n{share:.1} % of {keys} move to other nodes");
+    }
+    let mut findings = Report::default();
+    spread::check(&plan.to, &mut findings);
+    for check in findings.checks {
+        text += &format!("\nwarning: afterward, {}", check.detail);
     }
     let (min, max) = plan.duration();
     let left = plan.to.nodes.len();

@@ -18,6 +18,7 @@ use self::changes::{ChainedChange, ChangeCommand};
 use crate::change_run::DURABLE_ADVICE;
 use crate::checklist::CheckStatus;
 use crate::cluster::{Cluster, key_prefix};
+use crate::commands::doctor::spread;
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::connect;
 use crate::output::{Exit, Failure, FormatOptions, Output};
@@ -142,6 +143,7 @@ pub(crate) async fn run(
         .rebalancer()
         .plan(changes.collect::<Vec<_>>())
         .await?;
+    spread::check(&plan.to, &mut findings);
     let order = safe_order(&config, &plan, other_logins);
     check_durations(config, source.is_file(), &plan)?;
     check_fenced(fenced, &plan)?;

@@ -5,6 +5,7 @@ use ringlock::{Config, Init};
 
 use crate::checklist::Report;
 use crate::cluster::{ClusterSnapshot, ServerReport, State, ViewState};
+use crate::output::HOW_TO_EMPTY;
 
 /// Checks whether all servers serve one view.
 pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
@@ -31,7 +32,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
                     Some(address) => format!("set the node's url to {address}, or to another address of that server; if that server is gone, replace the node under a new name with `ringlock plan replace`"),
                     None if server_report.second_address_of(snapshot).is_some() => "if the node has moved, keep its old address closed until `ringlock plan move` has been applied".into(),
                     None if !snapshot.is_member(&server_report.name) => "see \"Two clusters\" in the guide's chapter on changing the nodes".into(),
-                    None if state == State::Foreign => "point the node's url at its current server; if no other cluster uses this server, empty it, and a running router readmits it".into(),
+                    None if state == State::Foreign => format!("point the node's url at its current server; if no other cluster uses this server, empty it ({HOW_TO_EMPTY}), and a running router readmits it"),
                     None => remedy.clone(),
                 };
                 report.fail("view", name, reason, remedy);

@@ -43,8 +43,10 @@ pub(super) async fn check_joining_nodes(
             report.fail("own server", Some(name), detail, remedy);
         }
         family(name, &checks::family(seen), members, &mut report);
-        // An existing member is expected to hold the cluster's keys.
-        if view.index_of(name).is_none() {
+        // An existing member is expected to hold the cluster's keys, and a hash tag to share its server.
+        if view.index_of(name).is_none()
+            && !names_redis_cluster(&server_report.node.server.address())
+        {
             let was_member = seen.status.nonce.is_some();
             match seen.facts.dbsize() {
                 0 => report.ok("empty", Some(name), "the database is empty"),
@@ -57,7 +59,7 @@ pub(super) async fn check_joining_nodes(
                     "empty",
                     Some(name),
                     format!("the database holds {keys} unrelated keys"),
-                    "empty the database, unless you intend to share it",
+                    "use another server or database, unless you intend to share this one",
                 ),
             }
         }
