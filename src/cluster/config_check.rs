@@ -26,8 +26,8 @@ fn differing_prefixes<'a>(
     prefixes.filter(|(served, own)| served != own)
 }
 
-/// Makes a router with the default key prefix use the cluster's (C12). Returns true if the
-/// router's nodes were replaced for that.
+/// Makes a router with the default key prefix use that of `view` (C12), whatever it has adopted
+/// before. Returns true if the router's nodes were replaced for that.
 ///
 /// # Errors
 /// [`Error::TopologyMismatch`]: the cluster's prefix is too long to be stored whole.
@@ -36,24 +36,26 @@ pub(crate) fn adopt_key_prefix(
     view: &View,
     registry: &NodeRegistry,
 ) -> Result<bool, Error> {
-    let Some((served, own)) = differing_prefixes(options, view) else {
-        return Ok(false);
-    };
-    let is_default = registry.key_prefix() == RouterConfig::default().key_prefix;
-    if !is_default || options.on_mismatch == Some(OnMismatch::Refuse) {
+    let (default, current) = (RouterConfig::default().key_prefix, registry.key_prefix());
+    let is_configured = current != default && !options.has_adopted_prefix;
+    if is_configured || options.on_mismatch == Some(OnMismatch::Refuse) {
         return Ok(false);
     }
-    let Some(prefix) = view.topology().decoded_key_prefix() else {
-        return Err(Error::TopologyMismatch {
+    let prefix = match view.topology().key_prefix() {
+        None => default.clone(),
+        Some(served) => view.topology().decoded_key_prefix().ok_or_else(|| Error::TopologyMismatch {
             serving: view.id(),
             differences: format!(
-                "router.key_prefix is \"{served}\" in the cluster and \"{own}\" in the configuration; the cluster stores only the start of a long prefix, so it must be configured"
+                "router.key_prefix is \"{served}\" in the cluster and \"{default}\" in the configuration; the cluster stores only the start of a long prefix, so it must be configured"
             ),
-        });
+        })?,
     };
+    if prefix == current {
+        return Ok(false);
+    }
     registry.set_key_prefix(&prefix)?;
     options.topology = options.topology.clone().with_key_prefix(&prefix);
-    options.has_adopted_prefix = true;
+    options.has_adopted_prefix = prefix != default;
     Ok(true)
 }
 

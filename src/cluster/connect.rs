@@ -9,7 +9,7 @@ mod start;
 use std::sync::Arc;
 
 use self::round::Round;
-use self::start::{first_start, join_by_restart, restart_as_configured};
+use self::start::{finish_force, first_start, join_by_restart, restart_as_configured};
 use crate::clock;
 use crate::cluster::bootstrap::RETRY_DELAY;
 use crate::cluster::config_check;
@@ -63,6 +63,7 @@ pub(crate) async fn establish(
                 config_check::report(options, &view, &registry.seeds());
                 return Ok((*view, handles));
             }
+            Round::Adapted => continue,
             Round::Changed => {
                 tolerance = Tolerance::new(options);
                 None
@@ -109,32 +110,33 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     } else {
         snapshot.check()?.stored_view().await?
     };
-    let known = latest_known(found, is_served, options.remembered.clone());
-    if let Some(known) = &known {
-        options.remembered = Some(known.clone());
-        if config_check::adopt_key_prefix(options, known, registry)? {
-            return Box::pin(round(options, registry)).await;
-        }
-    }
-    // F2: only a file can finish a force, because the stored view still names the abandoned nodes.
-    let finishes_force = options.on_mismatch.is_some()
-        && snapshot
-            .complete()
-            .is_some_and(|it| remain_after_force(&it));
-    let known = match known {
-        Some(known) if !finishes_force => known,
-        forced => {
-            return match snapshot.complete().filter(|_| !is_served) {
-                Some(statuses) => first_start(options, forced.as_ref(), registry, statuses).await,
-                None => Ok(Round::silent(&snapshot)),
-            };
-        }
+    let Some(known) = latest_known(found, is_served, options.remembered.clone()) else {
+        return match snapshot.complete().filter(|_| !is_served) {
+            Some(statuses) => first_start(options, registry, statuses).await,
+            None => Ok(Round::silent(&snapshot)),
+        };
     };
+    options.remembered = Some(known.clone());
     let names = names_in(&known, &seeds, &snapshot);
     if !names.is_empty() {
         options.rename(&names);
         registry.rename(&names)?;
-        return Box::pin(round(options, registry)).await;
+        return Ok(Round::Adapted);
+    }
+    // F2: only a file can finish a force, because the stored view still names the abandoned nodes.
+    if options.on_mismatch.is_some()
+        && snapshot
+            .complete()
+            .is_some_and(|it| remain_after_force(&it))
+    {
+        // The abandoned members are not asked.
+        register(&known, registry)?;
+        if config_check::adopt_key_prefix(options, &known, registry)?
+            || registry.verify_aliases(&known, &snapshot).await?
+        {
+            return Ok(Round::Adapted);
+        }
+        return finish_force(options, &known, registry, &snapshot).await;
     }
     if is_served {
         snapshot.check_one_cluster(&known).await?;
@@ -180,6 +182,16 @@ fn retired_count(seeds: &ClusterSnapshot<'_>, view: &View) -> usize {
         .count()
 }
 
+/// Gives `registry` the addresses and settings of `view`, and returns its members.
+fn register(view: &View, registry: &NodeRegistry) -> Result<Vec<NodeHandle>, Error> {
+    let handles = registry.members_to_ask(view)?;
+    for handle in &handles {
+        // A2: the cluster's setting applies from now on, also to a bootstrap.
+        handle.node.set_on_data_loss(view.on_data_loss());
+    }
+    Ok(handles)
+}
+
 /// Joins the cluster of `known`, a view that `seeds` serve or have stored.
 async fn join(
     options: &mut ConnectOptions,
@@ -191,14 +203,7 @@ async fn join(
     let mut first_round = Some(seeds);
     loop {
         options.remembered = Some(known.clone());
-        if config_check::adopt_key_prefix(options, &known, registry)? {
-            return Ok(Round::Changed);
-        }
-        let handles = registry.members_to_ask(&known)?;
-        for handle in &handles {
-            // A2: the cluster's setting applies from now on, also to a bootstrap.
-            handle.node.set_on_data_loss(known.on_data_loss());
-        }
+        let handles = register(&known, registry)?;
         let members;
         let snapshot = match first_round.take().filter(|it| it.covers_exactly(&handles)) {
             Some(seeds) => seeds,
@@ -238,6 +243,9 @@ async fn join(
             known = stored;
             continue;
         }
+        if config_check::adopt_key_prefix(options, &known, registry)? {
+            return Ok(Round::Adapted);
+        }
         // A stored view is compared once it is served: only then can a plan change it.
         if [snapshot.newest(), seeds.newest()].contains(&Some(known.id())) {
             config_check::compare(options, &known, &registry.seeds()).await?;
@@ -266,7 +274,7 @@ fn await_non_members(
 ) -> Option<Round> {
     if !options.awaits_slow_seeds && seeds.silent().iter().any(|it| others.contains(&it.node)) {
         options.awaits_slow_seeds = true;
-        return Some(Round::Changed);
+        return Some(Round::Adapted);
     }
     // A `force` makes this check later, when it knows which nodes are abandoned.
     let is_blocked = !options.is_for_force && others.blocking(seeds).next().is_some();

@@ -14,7 +14,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
 use crate::proto::membership::foreign_views::{ForeignViews, ServerView};
-use crate::proto::membership::identity::{identify, is_listed, supersedes};
+use crate::proto::membership::identity::{current_views, identify, is_listed};
 use crate::proto::membership::missed_change::{
     continues_under_new_name, may_be_outdated, may_continue_on, may_have_joined, prefers_stored,
 };
@@ -432,14 +432,8 @@ impl<'p> ClusterSnapshot<'p> {
             views.extend(self.fetch(id).await);
         }
         let serving = |id| (self.answers()).filter(move |(_, it)| it.served() == Some(id));
-        let has_member =
-            |view: &View| serving(view.id()).any(|(_, it)| identify(view, it).is_some());
-        // A retired node keeps serving the view that removed it.
-        let is_left_behind = |view: &View| {
-            let is_successor = |it: &View| it.cluster() != view.cluster() && supersedes(it, view);
-            !has_member(view) && views.iter().any(|it| has_member(it) && is_successor(it))
-        };
-        let mut current = views.iter().filter(|view| !is_left_behind(view));
+        let statuses: Vec<_> = self.statuses.iter().flatten().collect();
+        let mut current = current_views(&views, &statuses).into_iter();
         let newest = current.next();
         if let Some(newest) = newest
             && let Some(other) = current.find(|other| other.cluster() != newest.cluster())

@@ -62,6 +62,20 @@ fn a_bootstrap_through_a_tunnel_keeps_an_address_that_works() {
 }
 
 #[test]
+fn finishing_a_force_through_a_tunnel_keeps_an_address_that_works() {
+    let mut testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"3s\"\nview_lease = \"300ms\"");
+    testbed.servers[1].kill();
+    let force = ["force", "--abandon", "b", "--i-promise-they-never-return"];
+    testbed.interrupt(&force, "waiting for nodes to be readmitted");
+    let tunnel = Proxy::in_mode(testbed.servers[0].socket(), Mode::Pass);
+    testbed.configure(&[tunnel.url()], 1, SHORT);
+    succeed(&testbed, "ringlock exec k -- true");
+    testbed.configure(&testbed.urls()[..1], 1, SHORT);
+    let (human, _) = testbed.both(&["status"], 0);
+    assert!(!human.contains("the cluster has node a at"), "{human}");
+}
+
+#[test]
 fn a_force_is_refused_while_the_node_replies_with_an_error_at_its_new_address() {
     let (testbed, old) = with_unrecorded_move();
     let urls = testbed.urls();

@@ -122,3 +122,25 @@ fn doctor_warns_of_a_view_without_a_key_prefix() {
     let (text, _) = testbed.both(&["doctor"], 0);
     assert!(text.contains("without a key_prefix"), "{text}");
 }
+
+#[test]
+fn the_prefix_of_a_drained_node_does_not_outlive_its_cluster() {
+    for (prefix, is_recorded) in [("new/", true), ("ringlock:", false)] {
+        let testbed = Testbed::with_times(2, 2, 1, &format!("{SHORT}\nkey_prefix = \"old/\""));
+        succeed(&testbed, "ringlock drain b");
+        let (urls, member) = (testbed.urls(), &testbed.servers[0]);
+        member.flush();
+        testbed.configure(&urls[..1], 1, &format!("{SHORT}\nkey_prefix = {prefix:?}"));
+        succeed(&testbed, "ringlock init --now");
+        if !is_recorded {
+            drop_prefix_record(member, 0);
+        }
+        redis::Cmd::pset_ex(format!("{prefix}job"), TOKEN, 600_000)
+            .exec(&mut member.client())
+            .unwrap();
+        let run = testbed.shell(&format!("ringlock --nodes {} exec -n job -- true", urls[1]));
+        assert_eq!(run.code, 6, "{run:?}");
+        let run = testbed.run(&["locks", "-o", "name", "--nodes", &urls[1]]);
+        assert_eq!(run.stdout, "job\n", "{run:?}");
+    }
+}

@@ -4,6 +4,9 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use ringlock::proto::membership::bootstrap::Goal;
+use ringlock::proto::membership::identity::stored_view;
+use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock::rebalancer::RaiseLimit;
 use ringlock::{
     Cause, Error, Fence, Guard, Init, MemoryNode, NodeErrorKind, Released, Router, RouterBuilder,
@@ -483,6 +486,27 @@ async fn a_failover_on_request_of_the_only_node_stops_the_old_primary() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_names_the_new_primary_directly_stops_the_old_one() {
     stops_the_old_primary(direct_url).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_that_finishes_a_force_on_the_new_primary_stops_the_old_one() {
+    stops_the_old_primary(|watched| {
+        // The state of a replica that has received the start of a force, but not its end.
+        let mut client = admin(&watched.replica);
+        let document: String = redis::Cmd::hget("ringlock!m", "doc")
+            .query(&mut client)
+            .unwrap();
+        let view = stored_view(&document).unwrap();
+        let forced = Goal::force(&view, view.topology().clone()).requirements;
+        let nonce = QuarantineRecord::new("a", forced).to_nonce("forced");
+        redis::pipe()
+            .del("ringlock!id")
+            .hset("ringlock!m", "nonce", &*nonce)
+            .exec(&mut client)
+            .unwrap();
+        direct_url(watched)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

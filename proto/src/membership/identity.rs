@@ -150,6 +150,21 @@ pub fn supersedes(current: &View, earlier: &View) -> bool {
     is_stopped_by(earlier, &current.members().cloned().collect::<Vec<_>>())
 }
 
+/// Returns the served `views` without those that only retired nodes still serve, and whose cluster
+/// has been recreated as one of the others. `statuses` are the replies of the servers.
+pub fn current_views<'v>(views: &'v [View], statuses: &[&NodeStatus]) -> Vec<&'v View> {
+    let has_member = |view: &View| {
+        statuses
+            .iter()
+            .any(|it| it.served() == Some(view.id()) && identify(view, it).is_some())
+    };
+    let is_left_behind = |view: &View| {
+        let is_successor = |it: &View| it.cluster() != view.cluster() && supersedes(it, view);
+        !has_member(view) && views.iter().any(|it| has_member(it) && is_successor(it))
+    };
+    views.iter().filter(|view| !is_left_behind(view)).collect()
+}
+
 /// Returns true if `view` cannot be confirmed once `nodes` have stopped serving it.
 pub(super) fn is_stopped_by(view: &View, nodes: &[Node]) -> bool {
     view.has_majority(|node| nodes.iter().any(|it| is_same_server(it, view.member(node))))

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Facts, Inspector, Server};
-use ringlock::proto::membership::identity::stored_view;
+use ringlock::proto::membership::identity::{current_views, stored_view};
 use ringlock::proto::membership::missed_change::prefers_stored;
 use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::seal::is_sealed;
@@ -484,11 +484,14 @@ impl ClusterSnapshot<'_> {
 /// nodes have missed that one (T10).
 pub(crate) fn newest(server_reports: &[ServerReport<'_>]) -> Option<View> {
     let seen = server_reports.iter().filter_map(|s| s.seen.as_ref().ok());
+    let statuses: Vec<_> = seen.clone().map(|seen| &seen.status).collect();
     let views = seen.filter_map(|seen| {
         let document = seen.document.as_ref()?;
         View::read(seen.serving()?, document).ok()
     });
-    let served = views.max_by_key(View::id)?;
+    let views: Vec<View> = views.collect();
+    let current = current_views(&views, &statuses).into_iter();
+    let served = current.max_by_key(|view| view.id())?.clone();
     let status = |name: &str| {
         let member = served.member(served.index_of(name)?);
         let report = server_reports.iter().find(|it| it.matches_member(member))?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::identity::member_at;
+use ringlock::proto::membership::identity::{identify, member_at};
 use ringlock::proto::membership::topology::Topology;
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, NodeConfig, OnDataLoss};
@@ -181,8 +181,14 @@ impl ConfigSource {
             return Ok(config);
         };
         let reports = first_reports(&seeds).await;
-        let mut view = newest(&reports);
         let mut answers = reports.iter().filter_map(|it| it.seen.as_ref().ok());
+        // A removed node serves the view that removed it, which may be long outdated.
+        let has_member = |view: &View| {
+            answers
+                .clone()
+                .any(|it| identify(view, &it.status).is_some())
+        };
+        let mut view = newest(&reports).filter(has_member);
         if view.is_none() && answers.any(Inspection::has_document) {
             // Members that are not listed may be serving.
             view = Cluster::new(&config)?

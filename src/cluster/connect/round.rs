@@ -8,7 +8,9 @@ use crate::proto::membership::view::View;
 /// The result of polling the configured nodes once, and acting on their replies.
 pub(super) enum Round {
     Connected(Box<View>),
-    /// A bootstrap has ended without a view, or the options were adapted.
+    /// The options or the registry were adapted to the cluster, which outdates the poll.
+    Adapted,
+    /// A bootstrap has ended without a view.
     Changed,
     Refused(NodeCause),
     /// The servers have conflicting views, possibly only because one has just adopted a new view.

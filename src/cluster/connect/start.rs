@@ -19,32 +19,47 @@ use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::NodeStatus;
 
-/// Bootstraps the configured nodes as a new cluster, or as what an interrupted `force` has left
-/// of the cluster of `forced`.
-pub(super) async fn first_start(
-    options: &ConnectOptions,
-    forced: Option<&View>,
-    registry: &NodeRegistry,
-    statuses: Vec<NodeStatus>,
-) -> Result<Round, Error> {
+/// Fails unless the configured nodes may become a cluster.
+fn check_may_start(options: &ConnectOptions) -> Result<(), Error> {
     if options.init == Init::Never {
         return Err(Error::Uninitialised {
             detail: "the configured nodes have no state, and init = \"never\": if they are all the nodes of the cluster, connect once with init = \"wait\" (or \"now\" if this cluster has never granted a lock); if not, list the other nodes too".into(),
         });
     }
-    options.topology.check_new().map_err(ConfigError::from)?;
+    Ok(options.topology.check_new().map_err(ConfigError::from)?)
+}
+
+/// Bootstraps the configured nodes as a new cluster.
+pub(super) async fn first_start(
+    options: &ConnectOptions,
+    registry: &NodeRegistry,
+    statuses: Vec<NodeStatus>,
+) -> Result<Round, Error> {
+    check_may_start(options)?;
     // Nothing was locked before on in-memory nodes.
     let is_embedded = registry.seeds().iter().all(|seed| seed.node.is_embedded());
     let is_unused = options.init == Init::Now || is_embedded;
     let topology = options.topology.clone();
-    let goal = match forced {
-        Some(view) => Goal::finish_force(view, with_stored_addresses(topology, view, registry)),
-        None if options.is_for_force => {
-            Goal::force_without_view(topology, options.on_mismatch.is_some())
-        }
-        None => Goal::first(topology, options.on_mismatch.is_some(), is_unused),
+    let goal = if options.is_for_force {
+        Goal::force_without_view(topology, options.on_mismatch.is_some())
+    } else {
+        Goal::first(topology, options.on_mismatch.is_some(), is_unused)
     };
     start(options, goal, registry, statuses).await
+}
+
+/// Bootstraps the configured nodes, which are what an interrupted `force` has left of the cluster
+/// of `stored`.
+pub(super) async fn finish_force(
+    options: &ConnectOptions,
+    stored: &View,
+    registry: &NodeRegistry,
+    seeds: &ClusterSnapshot<'_>,
+) -> Result<Round, Error> {
+    check_may_start(options)?;
+    let topology = with_stored_addresses(options.topology.clone(), stored, registry);
+    let goal = Goal::finish_force(stored, topology);
+    replace_stored_view(options, goal, stored, registry, seeds).await
 }
 
 /// Bootstraps the cluster of the `stored` view with the file's topology. `None` if the stored
@@ -56,21 +71,35 @@ pub(super) async fn restart_as_configured(
 ) -> Result<Option<Round>, Error> {
     let seeds = registry.seeds();
     let topology = with_stored_addresses(options.topology.clone(), stored, registry);
-    let Some(mut goal) = options.on_mismatch.and(Goal::configured(stored, topology)) else {
+    let Some(goal) = options.on_mismatch.and(Goal::configured(stored, topology)) else {
         return Ok(None);
     };
     let snapshot = ClusterSnapshot::poll_all(&seeds).await;
-    let is_unchanged =
-        snapshot.check()?.newest().is_none() && snapshot.later_view(stored).await?.is_none();
-    let Some(statuses) = snapshot.complete().filter(|_| is_unchanged) else {
+    if snapshot.check()?.newest().is_some() || snapshot.later_view(stored).await?.is_some() {
         return Ok(Some(Round::Changed));
+    }
+    replace_stored_view(options, goal, stored, registry, &snapshot)
+        .await
+        .map(Some)
+}
+
+/// Bootstraps the configured nodes with a `goal` whose topology may differ from the `stored` one.
+async fn replace_stored_view(
+    options: &ConnectOptions,
+    mut goal: Goal,
+    stored: &View,
+    registry: &NodeRegistry,
+    seeds: &ClusterSnapshot<'_>,
+) -> Result<Round, Error> {
+    let Some(statuses) = seeds.complete() else {
+        return Ok(Round::Changed);
     };
-    goal.cover(&snapshot.foreign_views(stored, None).await?, &[])?;
+    goal.cover(&seeds.foreign_views(stored, None).await?, &[])?;
     let round = start(options, goal, registry, statuses).await?;
     if let Round::Connected(view) = &round {
         config_check::report_override(stored, view);
     }
-    Ok(Some(round))
+    Ok(round)
 }
 
 /// Returns the configured `topology`, with the `stored` address of each node that keeps it.

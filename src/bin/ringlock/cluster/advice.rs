@@ -1,7 +1,7 @@
 //! Ready-to-run commands that repair a cluster.
 
 use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::identity::{identifies, is_listed};
+use ringlock::proto::membership::identity::{follows_failovers, identifies, is_listed};
 use ringlock::proto::membership::missed_change::may_have_joined;
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
@@ -42,6 +42,9 @@ pub(crate) struct Advice {
     /// The members of the stored view that the configuration lacks, if no view is served.
     #[serde(skip)]
     unlisted: Vec<Node>,
+    /// Whether an unreachable node is located through other servers, so that it may still run.
+    #[serde(skip)]
+    may_be_hidden: bool,
     /// Whether a `force` has begun and not finished.
     #[serde(skip)]
     is_forcing: bool,
@@ -69,6 +72,9 @@ impl Advice {
                 "next: before anything else, make {} reachable from here: the nodes that reply may have missed a membership change, and the cluster may be running there; but if a force has abandoned a node, never start it with its data; remove a node from the configuration only if you know that it has left the cluster",
                 self.possible_members.join(", ")
             ));
+        }
+        if self.may_be_hidden && !self.if_lost.is_empty() {
+            lines.push("next: check the sentinels or Redis Cluster servers in the urls first: a primary that they do not report may still be granting locks".into());
         }
         if !self.if_lost.is_empty() {
             let edits = self.if_lost_edits.iter();
@@ -111,6 +117,10 @@ impl ClusterSnapshot<'_> {
             return advice;
         }
         advice.is_forcing = self.is_forcing();
+        advice.may_be_hidden = self
+            .server_reports
+            .iter()
+            .any(|it| !it.answers() && follows_failovers(&it.node.server.address()));
         if self.view.is_none() && !advice.is_forcing {
             advice.unlisted = self.unlisted_members();
         }

@@ -100,7 +100,7 @@ pub(crate) async fn run(
     output.list(
         &reported,
         |reported| reported.out.iter().map(|out| out.node.as_bytes()).collect(),
-        human,
+        |reported| human(reported, &options.nodes),
     )?;
     for warning in &reported.unrecorded_moves {
         output.note(warning);
@@ -275,13 +275,13 @@ async fn wait(
     tokio::select! {
         done = readmit => done,
         exit = interrupts.recv() => {
-            let message = "interrupted: the remaining nodes were not readmitted, and the next run restarts the wait";
-            Err(Failure::new(exit, message).next("let the command run for max_ttl + view_lease plus a few seconds"))
+            let message = "interrupted: for any node that is still in quarantine, the next run restarts the wait";
+            Err(Failure::new(exit, message).next("let the command run for max_ttl + view_lease plus a few seconds, and with replicas above 1 for another max_ttl"))
         }
     }
 }
 
-fn human(reported: &Readmitted) -> String {
+fn human(reported: &Readmitted, named: &[String]) -> String {
     let mut lines = Vec::new();
     for name in &reported.readmitted {
         lines.push(format!("node {name} is readmitted"));
@@ -295,7 +295,10 @@ fn human(reported: &Readmitted) -> String {
         ));
     }
     if reported.out.is_empty() {
-        lines.push(format!("every node serves view {}", reported.view));
+        lines.push(match named {
+            [] => format!("every node serves view {}", reported.view),
+            _ => format!("view {} is served by {}", reported.view, named.join(", ")),
+        });
     }
     lines.join("\n")
 }

@@ -174,7 +174,7 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
             report.fail("reachable", name, error.to_string(), remedy);
         }
         _ => {
-            let remedy = "start the server, or correct the node's url; if `ringlock force` abandoned the node, remove it from the configuration instead, and never start it with its data";
+            let remedy = "start the server (and its sentinels, if any), or correct the node's url; if `ringlock force` abandoned the node, remove it from the configuration instead, and never start it with its data";
             report.fail("reachable", name, error.to_string(), remedy);
         }
     }
