@@ -248,11 +248,11 @@ pub enum Error {
         /// A node of the other cluster.
         second: Arc<str>,
     },
-    /// Too few nodes serve the view that was found, and a server has a view with other members.
-    /// Either may be the current one, so a bootstrap could create a second cluster.
-    #[error("the servers disagree about the cluster's members: {detail}")]
+    /// Too few nodes serve the view that was found, and a server has a view with other members or
+    /// another key prefix. Either may be the current one, so a bootstrap could give a key two holders.
+    #[error("the servers have conflicting views: {detail}")]
     ConflictingViews {
-        /// The server, the members of its view, and how to proceed.
+        /// The server, how its view differs, and how to proceed.
         detail: String,
     },
     /// A node's server cannot be used, for example because it is a replica or rejects the login.

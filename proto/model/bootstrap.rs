@@ -23,6 +23,7 @@ use ringlock_proto::time::Instant;
 use crate::cluster::{Plan, home, home_of, member, name};
 use crate::cow::Shared;
 use crate::faults::{self, ask};
+use crate::interrupted_forces::outdated_force;
 use crate::lowered_epochs::earlier_view;
 use crate::properties::{Claim, Seen};
 use crate::scenario::{Change, Mutant, Source, at, span, starter_clock};
@@ -132,9 +133,8 @@ impl Explored {
             Source::EarlierCluster => return self.restart_goal(world, &earlier_view(), span(0)),
             Source::Force(plan) => {
                 // F1: where the abandoned nodes return, they have been emptied.
-                let is_empty = |home: usize| faults::status(&world.nodes[home]).nonce.is_none();
                 let is_down =
-                    world.losses == self.scenario.losses && (0..plan.nodes.0).all(is_empty);
+                    world.losses == self.scenario.losses && world.are_empty(0..plan.nodes.0);
                 if self.scenario.loss.is_some() && !is_down {
                     return None;
                 }
@@ -146,9 +146,11 @@ impl Explored {
                 return Some((self.forced_goal(world, plan)?, plan.homes()));
             }
             Source::ForceWithoutView(plan) => {
-                let is_empty = |home: usize| faults::status(&world.nodes[home]).nonce.is_none();
                 let goal = Goal::force_without_view(plan.topology(), true);
-                return plan.homes().all(is_empty).then(|| (goal, plan.homes()));
+                return world.are_empty(plan.homes()).then(|| (goal, plan.homes()));
+            }
+            Source::OutdatedForce(plan) => {
+                return Some((outdated_force(world, plan)?, plan.homes()));
             }
             Source::OutdatedView(plan) => return self.outdated_goal(world, plan),
             Source::TwoAddresses(second) => return self.goal_with_second_address(world, second),
@@ -219,10 +221,7 @@ impl Explored {
         let real = self.scenario.plan();
         let omits_member = real.homes().any(|home| !plan.homes().contains(&home));
         let is_outdated = plan.max_ttl < real.max_ttl || omits_member;
-        let mut statuses = world.nodes[plan.homes()]
-            .iter()
-            .map(|it| faults::status(it));
-        if is_outdated && read.is_none() && statuses.all(|status| status.nonce.is_none()) {
+        if is_outdated && read.is_none() && world.are_empty(plan.homes()) {
             return None;
         }
         let mut goal = Goal::first(plan.topology(), names_all_nodes, false);
@@ -346,6 +345,14 @@ impl Explored {
             let is_asked = !self.scenario.is(Mutant::JoiningNodesIgnored);
             let latest = latest_document(homes.map(|home| &*world.nodes[home]));
             run.bootstrap.on_joining_nodes(latest.filter(|_| is_asked));
+        }
+        if matches!(
+            (self.source(who), run.bootstrap.next(fresh)),
+            (Source::OutdatedForce(_), Ok(Step::Wait(_)))
+        ) {
+            // D12: a router polls the servers during the wait.
+            self.read_nodes(world, 0);
+            let _ = self.act(world, 0);
         }
         self.stop_replaced_server(world, &mut run.bootstrap);
         self.observe(world, (who, starter), &mut run);

@@ -126,7 +126,11 @@ pub(crate) const SECOND_NONCE: &str = "nonce-2";
 pub(crate) fn given(scenario: &Scenario) -> Vec<Arc<View>> {
     let plan = scenario.plan();
     let nonces = plan.nonces(&plan, |_| FIRST_NONCE.into());
-    let mut views = vec![View::stable(1, plan.topology(), &nonces).unwrap()];
+    let topology = match scenario.key_prefix {
+        Some(prefix) => plan.topology().with_key_prefix(prefix),
+        None => plan.topology(),
+    };
+    let mut views = vec![View::stable(1, topology, &nonces).unwrap()];
     let cut = |plan: Plan| Plan {
         nodes: (1, plan.nodes.1),
         ..plan

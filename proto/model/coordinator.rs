@@ -185,7 +185,9 @@ impl Explored {
             }
         }
         for node in everybody {
-            let mut status = self.status(world, node);
+            let mut status = self
+                .status(world, node)
+                .filter(|it| !self.keeps_forced_record(it));
             if let Some(status) = &mut status {
                 self.assume_served(coordinator.transition.view(), node, status);
             }

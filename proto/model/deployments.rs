@@ -1,6 +1,8 @@
 //! Scenarios from real deployments: a replaced server that keeps running, processes with outdated
 //! config files or partial URL lists, wrong wall clocks, and durable restarts.
 
+use std::ops::Range;
+
 use ringlock_proto::membership::bootstrap::Bootstrap;
 use ringlock_proto::membership::data_loss::OnDataLoss;
 use ringlock_proto::membership::former_primary;
@@ -299,6 +301,13 @@ pub(crate) const DURABLE_ALONE: Scenario = Scenario {
 };
 
 impl World {
+    /// Whether none of the `servers` has any state.
+    pub(crate) fn are_empty(&self, servers: Range<usize>) -> bool {
+        self.nodes[servers]
+            .iter()
+            .all(|it| faults::status(it).nonce.is_none())
+    }
+
     /// The key's owner fails over to a replica that lacks the entries; any other node is wiped.
     pub(crate) fn fail_over(&mut self, to: usize) {
         if to > 0 {

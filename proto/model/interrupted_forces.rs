@@ -4,12 +4,14 @@ use std::ops::Range;
 
 use ringlock_proto::membership::bootstrap::Goal;
 use ringlock_proto::membership::quarantine_record::{QuarantineRecord, remain_after_force};
+use ringlock_proto::node::message::NodeStatus;
 
 use crate::cluster::Plan;
 use crate::deployments::{FORCED_START, ONE_NODE};
 use crate::faults;
+use crate::missed_changes::earlier_view_of;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Aim, Mutant, Scenario, Source};
+use crate::scenario::{Aim, Loss, Mutant, Scenario, Source};
 use crate::scenarios::{BASE, each_holds};
 use crate::world::{Explored, World};
 
@@ -83,14 +85,45 @@ pub(crate) const FORCE_WITH_LEAVING_FILE: Scenario = Scenario {
     ..FORCE_IN_CHANGE
 };
 
+/// A force resumes after the cluster has moved on, and finds its remaining node empty.
+pub(crate) const OUTDATED_FORCE: Scenario = Scenario {
+    name: "a force of an outdated view",
+    joint: Some(Plan {
+        view_lease: 2,
+        ..nodes(0..3)
+    }),
+    horizon: 4,
+    loss: Some(Loss::Wipe),
+    losses: 1,
+    losable: &[2],
+    coordinators: &[&[Aim::Keep]],
+    ballots: &[0],
+    starters: &[1],
+    sources: &[Source::OutdatedForce(nodes(2..3))],
+    coverage: &[Seen::Disturbed],
+    ..FORCE_WITH_PARTIAL_FILES
+};
+
+/// Returns the goal of a [`Source::OutdatedForce`], once the remaining nodes of `plan` are empty.
+pub(crate) fn outdated_force(world: &World, plan: Plan) -> Option<Goal> {
+    let view = earlier_view_of(nodes(plan.nodes.0..plan.nodes.1 + 1));
+    world
+        .are_empty(plan.homes())
+        .then(|| Goal::force(&view, plan.topology()))
+}
+
 impl Explored {
+    /// Whether the scenario's mutant keeps coordinators from acting on a server with `status`.
+    pub(crate) fn keeps_forced_record(&self, status: &NodeStatus) -> bool {
+        self.scenario.is(Mutant::ForcedRecordKept) && has_forced_record(status)
+    }
+
     /// Whether a process whose file describes `plan` finishes a force.
     pub(crate) fn finishes_force(&self, world: &World, plan: Plan) -> bool {
         let servers = world.nodes[plan.homes()].iter();
         let statuses: Vec<_> = servers.map(|it| faults::status(it)).collect();
         if self.scenario.is(Mutant::RemainingNodesUncounted) {
-            let mut records = statuses.iter().map(QuarantineRecord::from_status);
-            return records.all(|record| record.is_some_and(|it| it.requirements.is_forced));
+            return statuses.iter().all(has_forced_record);
         }
         remain_after_force(&statuses)
     }
@@ -111,7 +144,12 @@ impl Explored {
     }
 }
 
+fn has_forced_record(status: &NodeStatus) -> bool {
+    QuarantineRecord::from_status(status).is_some_and(|it| it.requirements.is_forced)
+}
+
 each_holds! {
+    an_outdated_force_breaks_no_claim: OUTDATED_FORCE,
     a_force_and_a_shorter_file_break_no_claim: FORCE_WITH_SHORTER_FILE,
     a_force_and_partial_files_break_no_claim: FORCE_WITH_PARTIAL_FILES,
     a_force_during_a_change_breaks_no_claim: FORCE_IN_CHANGE,

@@ -36,6 +36,16 @@ pub(crate) const RESUMED_WITH_FEWER_NODES: Scenario = Scenario {
     ..ONE_URL_ALONE
 };
 
+/// A router resumes with the key prefix that the cluster had before it was recreated.
+pub(crate) const RESUMED_WITH_OTHER_PREFIX: Scenario = Scenario {
+    name: "a resumed router has another key prefix",
+    key_prefix: Some("current:"),
+    attempts: [0, 0],
+    claims: &[Claim::OneKeyPrefix],
+    coverage: &[Seen::Refused],
+    ..RESUMED_WITH_SHORTER_TTL
+};
+
 /// One of two servers loads a snapshot from when it was the only node.
 pub(crate) const EARLIER_SNAPSHOT: Scenario = Scenario {
     name: "a snapshot has a higher epoch",
@@ -51,7 +61,11 @@ pub(crate) const EARLIER_SNAPSHOT: Scenario = Scenario {
 /// Returns the last view of the cluster that was lost.
 pub(crate) fn earlier_view() -> View {
     let nonces = ONE_NODE.nonces(&ONE_NODE, |_| EARLIER_NONCE.into());
-    View::stable(40, ONE_NODE.topology().named("earlier"), &nonces).unwrap()
+    let topology = ONE_NODE
+        .topology()
+        .named("earlier")
+        .with_key_prefix("earlier:");
+    View::stable(40, topology, &nonces).unwrap()
 }
 
 /// Returns the first server after it has loaded a snapshot of the cluster that was lost.
@@ -102,5 +116,6 @@ impl Explored {
 each_holds! {
     a_resumed_router_with_a_shorter_ttl_breaks_no_claim: RESUMED_WITH_SHORTER_TTL,
     a_resumed_router_with_fewer_nodes_breaks_no_claim: RESUMED_WITH_FEWER_NODES,
+    a_resumed_router_with_another_prefix_breaks_no_claim: RESUMED_WITH_OTHER_PREFIX,
     a_snapshot_with_a_higher_epoch_breaks_no_claim: EARLIER_SNAPSHOT,
 }

@@ -154,7 +154,7 @@ pub(crate) fn view_of_retired_node() -> View {
     })
 }
 
-fn earlier_view_of(plan: Plan) -> View {
+pub(crate) fn earlier_view_of(plan: Plan) -> View {
     let nonces = plan.nonces(&plan, |_| faults::RETIRED_NONCE.into());
     View::stable(1, plan.topology(), &nonces).unwrap()
 }

@@ -28,13 +28,15 @@ use crate::deployments::{
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::grace::{GRACE, GRACE_OF_THREE};
 use crate::interrupted_forces::{
-    FORCE_IN_CHANGE, FORCE_WITH_LEAVING_FILE, FORCE_WITH_PARTIAL_FILES,
+    FORCE_IN_CHANGE, FORCE_WITH_LEAVING_FILE, FORCE_WITH_PARTIAL_FILES, OUTDATED_FORCE,
 };
 use crate::losses::{
     FORCE_OR_RESTART, LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT,
     OWNER_LOST, REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
 };
-use crate::lowered_epochs::{EARLIER_SNAPSHOT, RESUMED_WITH_FEWER_NODES, RESUMED_WITH_SHORTER_TTL};
+use crate::lowered_epochs::{
+    EARLIER_SNAPSHOT, RESUMED_WITH_FEWER_NODES, RESUMED_WITH_OTHER_PREFIX, RESUMED_WITH_SHORTER_TTL,
+};
 use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
 use crate::missed_changes::{
     FORCED_AFTER_MISSED_CHANGE, FORCED_WITHOUT_VIEW, LOST_DURING_CONNECT, MISSED_CHANGE,
@@ -258,11 +260,14 @@ each_is_caught! { Mutant;
     with_an_accepted_change_ignored: JoiningNodesIgnored in LOST_AFTER_CHANGE,
     with_a_foreign_ttl_ignored: ForeignViewIgnored in RESUMED_WITH_SHORTER_TTL,
     with_foreign_members_ignored: ForeignViewIgnored in RESUMED_WITH_FEWER_NODES,
+    with_a_foreign_prefix_ignored: ForeignViewIgnored in RESUMED_WITH_OTHER_PREFIX,
     with_the_higher_epoch_preferred: HigherEpochPreferred in EARLIER_SNAPSHOT,
     with_a_joining_node_without_the_view: StoredViewIgnored in REJOINING,
     with_a_force_finished_in_parts: RecordIgnored in FORCE_WITH_PARTIAL_FILES,
     with_a_force_finished_on_a_leaving_node: RemainingNodesUncounted in FORCE_WITH_LEAVING_FILE,
     with_a_force_finished_beside_a_leaving_node: LeavingNodesIgnored in FORCE_IN_CHANGE,
+    with_an_outdated_force_that_ignores_records: RecordIgnored in OUTDATED_FORCE,
+    with_an_outdated_force_left_alone: ForcedRecordKept in OUTDATED_FORCE,
     with_a_view_forgotten_during_a_connect: ViewForgotten in LOST_DURING_CONNECT,
     with_an_outdated_coordinators_view_stored: LaterViewOverwritten in OUTDATED_COORDINATOR,
     with_a_wait_on_an_outdated_views_members: OnlyMembersAwaited in OUTDATED_QUARANTINE,

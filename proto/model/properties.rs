@@ -29,6 +29,9 @@ pub(crate) enum Claim {
     OneDocument,
     /// A bootstrap never leaves the earlier cluster able to grant locks on other nodes.
     OneCluster,
+    /// A bootstrap keeps the recorded key prefix. Processes with different prefixes do not exclude
+    /// each other.
+    OneKeyPrefix,
     /// A lease whose entries are all live is not lost to a contender, and no
     /// contender blocks its extends.
     NoPreemption,
@@ -204,6 +207,13 @@ impl Claim {
                 let mut live = views.filter(|view| view.is_confirmed_by(|node| serves(view, node)));
                 let first = live.next();
                 live.all(|view| Some(view.cluster()) == first.map(|first| first.cluster()))
+            }),
+            Self::OneKeyPrefix => Property::always("one key prefix", |_, world: &World| {
+                let first = world.decided[0].topology().key_prefix();
+                world
+                    .decided
+                    .iter()
+                    .all(|view| view.topology().key_prefix() == first)
             }),
             Self::NoPreemption => unbroken!(NoPreemption, "L2 not robbed"),
             Self::AbortWins => unbroken!(AbortWins, "an abort wins"),

@@ -126,6 +126,8 @@ pub(crate) enum Source {
     ForceWithoutView(Plan),
     /// Like `Force`, but during a membership change in which the nodes before these are leaving.
     ForceInChange(Plan),
+    /// Like `Force`, but from an earlier view that had none of the other current members.
+    OutdatedForce(Plan),
 }
 
 /// A bounded scenario. By default, clients and nodes are symmetric, so interleavings that differ
@@ -170,6 +172,8 @@ pub(crate) struct Scenario {
     /// `view_lease`, in ticks.
     pub(crate) view_lease: u8,
     pub(crate) on_data_loss: OnDataLoss,
+    /// The key prefix that the first view records.
+    pub(crate) key_prefix: Option<&'static str>,
     /// The last tick.
     pub(crate) horizon: u8,
     /// Requests that arrive a second time.
@@ -510,6 +514,8 @@ pub(crate) enum Mutant {
     RemainingNodesUncounted,
     /// A force can be finished before it has stopped the nodes that were leaving.
     LeavingNodesIgnored,
+    /// A router leaves the record of a force in place, even if it knows a later view.
+    ForcedRecordKept,
     /// A connecting process forgets a view when the servers lose it.
     ViewForgotten,
     /// A quarantine always carries the coordinator's view.

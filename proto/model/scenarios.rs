@@ -30,6 +30,7 @@ pub(crate) const BASE: Scenario = Scenario {
     extend_ttls: &[2],
     view_lease: 1,
     on_data_loss: OnDataLoss::Wait,
+    key_prefix: None,
     horizon: 2,
     repeats: 0,
     is_ordered: true,

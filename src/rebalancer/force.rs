@@ -81,6 +81,8 @@ struct Assessment {
     goal: Goal,
     /// Members that are not abandoned.
     left: Vec<NodeHandle>,
+    /// Their replies from before the stored views were read, so that a later view is noticed (T5).
+    statuses: Vec<NodeStatus>,
     /// Abandoned nodes that still respond.
     answering: Vec<NodeHandle>,
     abandoned: BTreeSet<String>,
@@ -151,8 +153,9 @@ impl Rebalancer {
     ///   nothing was changed.
     /// - [`Blocked`](RebalanceError::Blocked): a remaining node is unreachable or rejects a
     ///   request, or no node adopted the new view. Retry the call.
-    /// - [`Superseded`](RebalanceError::Superseded): another process forced a change concurrently,
-    ///   or a node serves an unreadable view.
+    /// - [`Superseded`](RebalanceError::Superseded): another process forced a change concurrently
+    ///   or knows a later view, or a node serves an unreadable view. If the abandoned nodes are still
+    ///   members, retry the call.
     /// - [`UnknownNode`](RebalanceError::UnknownNode): a named node is not a member.
     /// - [`Cluster`](RebalanceError::Cluster): the remaining nodes do not form a valid cluster.
     ///
@@ -171,18 +174,14 @@ impl Rebalancer {
             before,
             goal,
             left,
+            statuses,
             answering,
             abandoned,
         } = self.assessment(abandoned, changes).await?;
-        let snapshot = ClusterSnapshot::poll_all(&left).await;
-        check_all_replied(&left, &snapshot)?;
-        if let Some(view) = snapshot
-            .newest()
-            .filter(|view| view.epoch > before.id().epoch)
-        {
+        let newest = statuses.iter().filter_map(NodeStatus::served).max();
+        if let Some(view) = newest.filter(|view| view.epoch > before.id().epoch) {
             return Err(RebalanceError::Superseded { view });
         }
-        let statuses = snapshot.complete().unwrap_or_default();
         stop_abandoned(&answering, &goal).await;
         events::forced(&abandoned);
         let caller = BootstrapCaller {
@@ -271,12 +270,8 @@ impl Rebalancer {
         });
         self.risks.check(&before, &snapshot, &answering)?;
         let is_left = |handle: &&NodeHandle| !abandoned.contains(&*handle.name);
-        let mut left: Vec<NodeHandle> = view_nodes
-            .handles()
-            .iter()
-            .filter(is_left)
-            .cloned()
-            .collect();
+        let mut left = view_nodes.handles().to_vec();
+        left.retain(|it| is_left(&it));
         // Every process quarantines the servers in the same order.
         left.sort_by(|a, b| a.name.cmp(&b.name));
         check_all_replied(&left, &snapshot)?;
@@ -285,10 +280,12 @@ impl Rebalancer {
             check_all_replied(others.blocking(&outside).filter(is_left), &outside)?;
         }
         let foreign = snapshot.foreign_views(&before, Some(&outside)).await?;
+        let statuses = left.iter().filter_map(|it| snapshot.status(&it.name));
         let configured = &membership.options.topology;
         Ok(Assessment {
             goal: goal(&before, topology, configured, &foreign, &abandoned)?,
             before,
+            statuses: statuses.cloned().collect(),
             left,
             answering,
             abandoned,

@@ -1,9 +1,11 @@
 //! `ringlock force` when it is repeated, interrupted, or runs beside other processes.
 
-use ringlock::{Config, Router};
+use ringlock::{Config, Init, Router};
 
+use crate::lowered_epochs::{raise_epoch, record};
 use crate::membership::{JOINT, SHORT};
 use crate::missed_changes::FORCE;
+use crate::paused_router::PausedRouter;
 use crate::snapshots::{change, save, succeed};
 use crate::testbed::Testbed;
 
@@ -156,6 +158,38 @@ fn a_job_that_finishes_a_force_waits_as_long_as_its_file_requires() {
     let force = ["force", "--abandon", "b", "--i-promise-they-never-return"];
     testbed.interrupt(&force, "waiting for nodes to be readmitted");
     testbed.configure(&testbed.urls()[..1], 1, "max_ttl = \"60s\"");
+    let run = testbed.shell("ringlock exec --no-init k -- true");
+    assert!(
+        run.code == 3 && run.stderr.contains("a force has not finished"),
+        "{run:?}"
+    );
     let run = testbed.shell("ringlock exec k --wait 1s -- true");
     assert!(run.code == 3 && run.stderr.contains("not ready"), "{run:?}");
+}
+
+#[test]
+fn a_router_that_knows_a_later_view_ends_a_force_of_a_snapshot() {
+    let mut testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"60s\"");
+    save(&testbed.servers[0]);
+    raise_epoch(&testbed);
+    let router = PausedRouter::new(&testbed, Init::Wait);
+    testbed.servers[1].kill();
+    testbed.servers[0].restart();
+    let force = ["force", "--abandon", "b", "--i-promise-they-never-return"];
+    let running = testbed.begin(&force, "waiting for nodes to be readmitted");
+    router.resume_until("the record is replaced", |_| {
+        !record(&testbed.servers[0]).unwrap().requirements.is_forced
+    });
+    let run = running.end();
+    assert!(
+        run.code == 5 && run.stderr.contains("a later view"),
+        "{run:?}"
+    );
+    let repeated = testbed.interrupt(&force, "waiting for nodes to be readmitted");
+    let required = record(&testbed.servers[0]).unwrap().requirements;
+    assert_eq!(
+        (required.is_forced, required.epoch),
+        (true, router.router.view().id().epoch),
+        "{repeated:?}"
+    );
 }

@@ -16,12 +16,16 @@ const CONFLICT: &str = "node a has a view with other members";
 /// Returns three servers. The first `members` form a cluster whose epoch is far ahead of the clock.
 fn raised(members: usize) -> Testbed {
     let testbed = Testbed::short(3, members, 1);
+    raise_epoch(&testbed);
+    testbed
+}
+
+pub(crate) fn raise_epoch(testbed: &Testbed) {
     let fence = "$(ringlock exec k -- printenv RINGLOCK_FENCE)";
     succeed(
-        &testbed,
+        testbed,
         &format!("ringlock raise-fences $(({fence} + (100 << 44)))"),
     );
-    testbed
 }
 
 /// Empties the servers `nodes`, keeping their snapshots, and starts a new cluster on them.
@@ -40,7 +44,7 @@ fn restart_with_data(server: &mut RedisServer) {
 }
 
 /// Returns the record of the server's latest quarantine.
-fn record(server: &RedisServer) -> Option<QuarantineRecord> {
+pub(crate) fn record(server: &RedisServer) -> Option<QuarantineRecord> {
     let nonce: Option<String> = redis::Cmd::hget("ringlock!m", "nonce")
         .query(&mut server.client())
         .unwrap();
@@ -68,6 +72,26 @@ fn a_snapshot_with_fewer_nodes_does_not_split_the_recreated_cluster() {
     testbed.servers[0].restart();
     let run = testbed.shell("ringlock init");
     assert!(run.stdout.ends_with("on a, b\n"), "{run:?}");
+}
+
+#[test]
+fn a_snapshot_with_another_key_prefix_blocks_the_bootstrap_until_it_is_deleted() {
+    let mut testbed = raised(3);
+    save(&testbed.servers[0]);
+    recreate(
+        &testbed,
+        &[0, 1, 2],
+        &format!("{SHORT}\nkey_prefix = \"app:\""),
+    );
+    testbed.servers[0].restart();
+    testbed.servers[1..].iter_mut().for_each(restart_with_data);
+    let run = testbed.shell("ringlock exec k -- true");
+    assert!(
+        run.code == 3 && run.stderr.contains("b, c has key_prefix \"app:\""),
+        "{run:?}"
+    );
+    testbed.servers[0].flush();
+    succeed(&testbed, "ringlock init");
 }
 
 #[test]

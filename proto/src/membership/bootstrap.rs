@@ -162,8 +162,7 @@ impl Bootstrap {
     /// Takes into account a view that a former primary knows (T9). If it is later than the
     /// goal's, this bootstrap only stores it on the servers, for the next one.
     pub fn learn(&mut self, view: View) {
-        let own = self.goal.requirements;
-        if view.id().epoch <= own.epoch {
+        if view.id().epoch <= self.goal.requirements.epoch {
             // T11: under another cluster name, the view may be the later one all the same.
             if self.goal.known_view.as_ref().map(View::cluster) != Some(view.cluster()) {
                 self.merged.wait = self.merged.wait.max(Requirements::from_view(&view).wait);
@@ -171,10 +170,8 @@ impl Bootstrap {
             return;
         }
         self.merged = self.merged.merge(Requirements::from_view(&view));
-        if !own.is_forced {
-            (self.goal.known_view, self.has_later_view) = (Some(view), true);
-            self.restart_wait();
-        }
+        (self.goal.known_view, self.has_later_view) = (Some(view), true);
+        self.restart_wait();
     }
 
     /// Returns true if the next observation must include each server's [`History`].
@@ -203,12 +200,11 @@ impl Bootstrap {
         debug_assert_eq!(reports.len(), self.servers.len());
         let clocks: Vec<_> = reports.iter().map(|report| report.wall_clock).collect();
         self.clock_epoch = agreed_epoch(wall_clock, &clocks);
-        let own = self.goal.requirements;
-        let continues_view = own.is_forced && self.goal.known_view.is_some();
+        let known = self.goal.known_requirements();
         for (server, report) in self.servers.iter_mut().zip(reports) {
             // T5: the driver has read the views that were stored before the bootstrap began.
-            let is_outdated = server.has_later_record(&report.status, own) && !continues_view;
-            if is_outdated || server.has_adopted(&report.status) {
+            if server.has_later_record(&report.status, known) || server.has_adopted(&report.status)
+            {
                 self.stopped = Some(StopReason::Superseded);
             }
             server.observe(now, report, self.clock_epoch.0);
@@ -372,7 +368,8 @@ impl Bootstrap {
     /// Combines what this process knows with what the servers have stored.
     fn requirements(&self) -> Requirements {
         let (own, mut required) = (self.goal.requirements, self.merged);
-        if own.is_forced {
+        // T9: a forced record beside a later view would let another process finish the force.
+        if own.is_forced && !self.has_later_view {
             let Requirements { epoch, wait, .. } = required;
             required = Requirements { epoch, wait, ..own };
         }

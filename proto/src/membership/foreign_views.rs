@@ -3,8 +3,10 @@
 //! Every bootstrap other than a `force` gives its cluster a new name, and one that follows a total
 //! data loss may choose a lower epoch than the last (D13). Epochs therefore do not show which of two
 //! views with different names is the current one. A process acts only in ways that are safe either
-//! way: it waits for the leases of both, and stops a majority of the members of both.
+//! way: it waits for the leases of both, and stops a majority of the members of both. If their key
+//! prefixes differ, neither choice is safe.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -29,6 +31,10 @@ pub struct ServerView {
 }
 
 impl ServerView {
+    fn key_prefix(&self) -> Option<&str> {
+        self.view.topology().key_prefix()
+    }
+
     /// Returns true if the server is not a member of its view, and keeps it only to redirect clients.
     fn is_referral(&self) -> bool {
         match QuarantineRecord::from_status(&self.status) {
@@ -43,7 +49,8 @@ impl ServerView {
         !self.is_referral() && origin(self.view.cluster()) != origin(own.cluster())
     }
 
-    fn conflicts_with(&self, stopped: &[Node]) -> bool {
+    /// Returns true if the view's cluster may keep granting locks without the nodes `stopped`.
+    fn survives(&self, stopped: &[Node]) -> bool {
         let is_named = |name: &str| stopped.iter().any(|it| it.name == name);
         // T6: a serving node is never taken from a cluster that has other nodes.
         let is_in_use = self.status.served().is_some()
@@ -55,7 +62,11 @@ impl ServerView {
 
 /// The views that may have replaced a known view, whatever their epochs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct ForeignViews(Vec<ServerView>);
+pub struct ForeignViews {
+    found: Vec<ServerView>,
+    /// The key prefix that the known view records.
+    key_prefix: Option<String>,
+}
 
 impl ForeignViews {
     /// Selects the views whose cluster name differs from that of `known`. A retired server outside
@@ -65,11 +76,14 @@ impl ForeignViews {
             it.view.cluster() != known.cluster()
                 && (known.index_of(&it.node).is_some() || !it.is_referral())
         };
-        Self(found.into_iter().filter(is_foreign).collect())
+        Self {
+            found: found.into_iter().filter(is_foreign).collect(),
+            key_prefix: known.topology().key_prefix().map(Into::into),
+        }
     }
 
     pub(super) fn views(&self) -> impl Iterator<Item = &View> {
-        self.0.iter().map(|it| &it.view)
+        self.found.iter().map(|it| &it.view)
     }
 
     /// Returns the wait that covers the leases of all these views.
@@ -78,51 +92,101 @@ impl ForeignViews {
         waits.max().unwrap_or_default()
     }
 
-    /// Checks that a bootstrap which stops the nodes `stopped` ends the clusters of all these views.
+    /// Checks that a bootstrap which stops the nodes `stopped` can replace all these views.
     ///
     /// # Errors
-    /// [`Conflict`]: the first view for which it does not.
+    /// [`Conflict`]: the first view that it cannot replace.
     pub fn check<'n>(&self, stopped: impl IntoIterator<Item = &'n Node>) -> Result<(), Conflict> {
         let stopped: Vec<Node> = stopped.into_iter().cloned().collect();
-        match self.0.iter().find(|it| it.conflicts_with(&stopped)) {
-            Some(found) => Err(Conflict {
-                node: found.node.clone(),
-                members: found.view.members().cloned().collect(),
-            }),
-            None => Ok(()),
-        }
+        self.found
+            .iter()
+            .find_map(|it| self.conflict(it, &stopped))
+            .map_or(Ok(()), Err)
     }
 
     /// Returns true if the view on the server of `node` forbids a bootstrap of `known`.
     pub(super) fn has_conflict_on(&self, node: &str, known: &View) -> bool {
         let stopped: Vec<Node> = known.members().cloned().collect();
-        self.0
+        self.found
             .iter()
-            .any(|it| it.node == node && it.conflicts_with(&stopped))
+            .any(|it| it.node == node && self.conflict(it, &stopped).is_some())
+    }
+
+    fn conflict(&self, server: &ServerView, stopped: &[Node]) -> Option<Conflict> {
+        if server.survives(stopped) {
+            return Some(Conflict::Members {
+                node: server.node.clone(),
+                members: server.view.members().cloned().collect(),
+            });
+        }
+        let (prefix, known) = server.key_prefix().zip(self.key_prefix.as_deref())?;
+        let servers = self
+            .found
+            .iter()
+            .filter(|it| it.key_prefix() == Some(prefix));
+        (prefix != known).then(|| Conflict::KeyPrefix {
+            nodes: servers.map(|it| it.node.clone()).collect(),
+            prefix: prefix.into(),
+            known: known.into(),
+        })
     }
 }
 
-/// A view whose cluster could go on granting locks beside a bootstrapped one.
+/// A foreign view that a bootstrap of the known view must not replace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Conflict {
-    /// The node whose server has the view.
-    node: String,
-    members: Vec<Node>,
+pub enum Conflict {
+    /// The view's cluster could go on granting locks beside a bootstrapped one.
+    Members {
+        /// The node whose server has the view.
+        node: String,
+        /// The members of the view.
+        members: Vec<Node>,
+    },
+    /// Processes that adopted the known view's key prefix would not exclude those of this view.
+    KeyPrefix {
+        /// The nodes whose servers have a view with `prefix`.
+        nodes: BTreeSet<String>,
+        /// The key prefix of the foreign view.
+        prefix: String,
+        /// The key prefix of the known view.
+        known: String,
+    },
 }
 
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let describe = |it: &Node| format!("{} ({})", it.name, it.address);
-        let members: Vec<_> = self.members.iter().map(describe).collect();
-        write!(
-            f,
-            "node {node} has a view with other members, which may still grant locks: {members}; if \
-             those are the current nodes, restart this process with a configuration file that \
-             lists exactly them; if that view is outdated, for example from an old snapshot, empty \
-             the server of node {node}",
-            node = for_display(self.node.as_bytes(), usize::MAX),
-            members = for_display(members.join(", ").as_bytes(), usize::MAX),
-        )
+        let escaped = |text: &str| for_display(text.as_bytes(), usize::MAX);
+        match self {
+            Self::Members { node, members } => {
+                let describe = |it: &Node| format!("{} ({})", it.name, it.address);
+                let members: Vec<_> = members.iter().map(describe).collect();
+                write!(
+                    f,
+                    "node {node} has a view with other members, which may still grant locks: {members}; if \
+                     those are the current nodes, restart this process with a configuration file that \
+                     lists exactly them; if that view is outdated, for example from an old snapshot, empty \
+                     the server of node {node}",
+                    node = escaped(node),
+                    members = escaped(&members.join(", ")),
+                )
+            }
+            Self::KeyPrefix {
+                nodes,
+                prefix,
+                known,
+            } => {
+                let nodes: Vec<_> = nodes.iter().map(|it| escaped(it)).collect();
+                write!(
+                    f,
+                    "the view on {nodes} has key_prefix \"{prefix}\", but another view has \"{known}\"; stop \
+                     every process that uses the outdated prefix; then empty {nodes} if that is \
+                     \"{prefix}\", and otherwise the other servers",
+                    nodes = nodes.join(", "),
+                    prefix = escaped(prefix),
+                    known = escaped(known)
+                )
+            }
+        }
     }
 }
 

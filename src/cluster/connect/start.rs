@@ -19,11 +19,16 @@ use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::NodeStatus;
 
-/// Fails unless the configured nodes may become a cluster.
-fn check_may_start(options: &ConnectOptions) -> Result<(), Error> {
+const NO_STATE: &str = "the configured nodes have no state, and init = \"never\": if they are all the nodes of the cluster, connect once with init = \"wait\" (or \"now\" if this cluster has never granted a lock); if not, list the other nodes too";
+
+const UNFINISHED_FORCE: &str = "a force has not finished, and init = \"never\": wait for `ringlock force`, or repeat it if it is no longer running";
+
+/// Fails unless the configured nodes may become a cluster. `if_never` is the message for
+/// `init = "never"`.
+fn check_may_start(options: &ConnectOptions, if_never: &str) -> Result<(), Error> {
     if options.init == Init::Never {
         return Err(Error::Uninitialised {
-            detail: "the configured nodes have no state, and init = \"never\": if they are all the nodes of the cluster, connect once with init = \"wait\" (or \"now\" if this cluster has never granted a lock); if not, list the other nodes too".into(),
+            detail: if_never.into(),
         });
     }
     Ok(options.topology.check_new().map_err(ConfigError::from)?)
@@ -35,7 +40,7 @@ pub(super) async fn first_start(
     registry: &NodeRegistry,
     statuses: Vec<NodeStatus>,
 ) -> Result<Round, Error> {
-    check_may_start(options)?;
+    check_may_start(options, NO_STATE)?;
     // Nothing was locked before on in-memory nodes.
     let is_embedded = registry.seeds().iter().all(|seed| seed.node.is_embedded());
     let is_unused = options.init == Init::Now || is_embedded;
@@ -56,7 +61,7 @@ pub(super) async fn finish_force(
     registry: &NodeRegistry,
     seeds: &ClusterSnapshot<'_>,
 ) -> Result<Round, Error> {
-    check_may_start(options)?;
+    check_may_start(options, UNFINISHED_FORCE)?;
     let topology = with_stored_addresses(options.topology.clone(), stored, registry);
     let goal = Goal::finish_force(stored, topology);
     replace_stored_view(options, goal, stored, registry, seeds).await

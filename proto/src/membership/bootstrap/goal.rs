@@ -218,9 +218,25 @@ impl Goal {
             is_forced: false,
         };
         let mut goal = Self::after(view, with_replicas_of(stored, topology), requirements);
-        goal.limit_permits(&configured);
-        goal.keep_waiting(&configured);
+        // The force may have been completing a change.
+        for stricter in view.next().into_iter().chain([&configured]) {
+            goal.limit_permits(stricter);
+            goal.keep_waiting(stricter);
+        }
         goal
+    }
+
+    /// Returns the requirements that a record may state without pointing to a later view. They count
+    /// the members that a `force` abandons.
+    pub(super) fn known_requirements(&self) -> Requirements {
+        let known = self
+            .known_view
+            .as_ref()
+            .map_or(0, |view| view.acceptors().len());
+        Requirements {
+            members: self.requirements.members.max(known),
+            ..self.requirements
+        }
     }
 
     /// Returns true if the node `name` is a member of the new view.
@@ -283,11 +299,19 @@ fn with_lease_settings_of(stored: &Topology, configured: Topology) -> Topology {
 /// Raises the replica counts of `topology` toward the `stored` ones, as far as its nodes allow. It
 /// comes from a file that may be outdated.
 fn with_replicas_of(stored: &Topology, topology: Topology) -> Topology {
-    let largest_odd = topology.nodes.len().saturating_sub(1) | 1;
+    // Zones and hosts may allow fewer replicas than the number of nodes does.
+    let odd_limits = (1..=topology.nodes.len()).rev().filter(|it| it % 2 == 1);
+    odd_limits
+        .map(|limit| with_replicas_up_to(limit, stored, &topology))
+        .find(|raised| raised.check_new().is_ok())
+        .map_or(topology, Topology::canonical)
+}
+
+fn with_replicas_up_to(limit: usize, stored: &Topology, topology: &Topology) -> Topology {
     let count = |prefix: &str| {
         stored
             .replicas_of(prefix)
-            .min(largest_odd)
+            .min(limit)
             .max(topology.replicas_of(prefix))
     };
     let mut raised = topology.clone();
@@ -300,12 +324,7 @@ fn with_replicas_of(stored: &Topology, topology: Topology) -> Topology {
     for other in &mut raised.overrides {
         other.replicas = count(&other.prefix);
     }
-    // Zones and hosts may allow fewer replicas than the number of nodes does.
-    if raised.check_new().is_ok() {
-        raised.canonical()
-    } else {
-        topology
-    }
+    raised
 }
 
 /// Returns true if every semaphore of `stored` also exists in `configured`, with no more permits.

@@ -1,6 +1,7 @@
 //! A bootstrap against lock tables, with a clock that the test advances.
 
 mod failover;
+mod force;
 mod servers;
 
 use self::servers::Servers;
@@ -173,19 +174,6 @@ fn a_quarantine_by_an_earlier_version_is_given_its_full_wait() {
     assert_eq!(by_url, Step::Stop(StopReason::LargerCluster(0)));
     let (_, waited) = servers.complete(first(1, 30));
     assert_eq!(waited, with_drift_margin(secs(30)) + TAKEOVER_DELAY);
-}
-
-#[test]
-fn force_discards_earlier_time_in_quarantine_for_every_process() {
-    let mut servers = Servers::new(3);
-    let lost = servers.lose(first(3, 30));
-    servers.interrupt(Goal::restart(&lost, secs(30)));
-    servers.now = servers.now + secs(3600);
-    let step = servers.interrupt(Goal::force(&lost, topology(1, 30)));
-    assert_eq!(step, Step::Wait(servers.now + with_drift_margin(secs(40))));
-    let (view, waited) = servers.complete(Goal::finish_force(&lost, topology(1, 30)));
-    assert_eq!(waited, with_drift_margin(secs(40)) + TAKEOVER_DELAY);
-    assert_eq!(view.id().epoch, lost.id().epoch + FORCE_EPOCH_GAP);
 }
 
 #[test]
@@ -386,32 +374,6 @@ fn a_later_view_of_a_former_primary_is_stored_for_the_next_bootstrap() {
     let record = QuarantineRecord::from_status(&servers.status(0)).unwrap();
     assert_eq!(record.requirements, Requirements::from_view(&later));
     assert_eq!(record.skipped, secs(3600));
-}
-
-#[test]
-fn a_record_that_was_read_still_applies_when_its_server_loses_it() {
-    let mut servers = Servers::new(3);
-    let lost = servers.lose(first(3, 30));
-    servers.interrupt(Goal::force(&lost, topology(1, 30)));
-    let mut bootstrap = servers.begin(Goal::finish_force(&lost, topology(1, 30)));
-    servers.run(&mut bootstrap);
-    servers.tables[0] = LockTable::new("run-3");
-    let (view, waited) = servers.finish(&mut bootstrap);
-    assert_eq!(waited, with_drift_margin(secs(40)));
-    assert_eq!(view.id().epoch, lost.id().epoch + FORCE_EPOCH_GAP);
-}
-
-#[test]
-fn a_file_that_finishes_a_force_keeps_the_permits_and_max_ttl() {
-    let mut servers = Servers::new(3);
-    let mut goal = first(3, 60);
-    goal.topology.permits = with_permits(1).permits;
-    let lost = servers.lose(goal);
-    servers.interrupt(Goal::force(&lost, topology(1, 60)));
-    let (view, _) = servers.complete(Goal::finish_force(&lost, with_permits(3)));
-    assert_eq!(view.topology().permits, lost.topology().permits);
-    assert_eq!(view.topology().max_ttl(), secs(60));
-    assert_eq!((view.cluster(), view.len()), (lost.cluster(), 1));
 }
 
 #[test]

@@ -194,11 +194,10 @@ impl Transition {
     }
 
     /// Returns true if the server was quarantined by a process that knows only an earlier view.
-    /// That process may be about to bootstrap the cluster as it was then (T5).
+    /// That process may be about to bootstrap or force the cluster as it was then (T5).
     fn is_outdated(&self, listed: &str, status: &NodeStatus) -> bool {
         let current = min_record_epoch(&self.view, listed);
-        let recorded = QuarantineRecord::from_status(status).map(|record| record.requirements);
-        recorded.is_some_and(|recorded| recorded.epoch < current && !recorded.is_forced)
+        QuarantineRecord::from_status(status).is_some_and(|it| it.requirements.epoch < current)
     }
 
     /// Returns the QUARANTINE request for a node.

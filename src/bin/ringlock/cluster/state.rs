@@ -26,7 +26,7 @@ pub(crate) enum State {
     Serving,
     /// The node is serving again, but existing leases may not be stored on it yet.
     Settling,
-    /// The node serves the newest view, but rejects writes.
+    /// The node serves a view, but rejects writes.
     Refusing,
     /// The node serves an older view.
     Behind,
@@ -266,7 +266,7 @@ fn state(
             State::Foreign,
             format!("its server serves view {view}, but not under the nonce that the cluster lists for this node: the server was replaced, or belongs to another node or cluster; correct the url, or, if the address has failed back to this former primary, restart the server so that it can be readmitted"),
         ),
-        NodeState::Serving(view) if Some(view) == known => {
+        NodeState::Serving(view) if Some(view) == known || seen.refusal.is_some() => {
             let reason = seen.refusal.as_ref().map(ToString::to_string);
             let state = if reason.is_some() { State::Refusing } else { State::Serving };
             return (state, reason);

@@ -200,12 +200,12 @@ fn refusal(error: &RebalanceError) -> Option<Failure> {
     Some(Failure::new(Exit::Usage, format!("nothing was done: {reason}")).next(next))
 }
 
-/// Explains that another process finished first.
+/// Explains that the force began from a view that has been replaced.
 fn superseded(error: &RebalanceError) -> Option<Failure> {
     matches!(error, RebalanceError::Superseded { .. }).then(|| {
         Failure::new(
             Exit::Outdated,
-            "another process has forced or bootstrapped the cluster first",
+            "another process has forced or bootstrapped the cluster first, or knows a later view",
         )
         .next("check `ringlock status`, and repeat the command if the abandoned nodes are still members and must be removed")
     })
