@@ -3,7 +3,6 @@
 //! Every decision is made in [`proto::membership::bootstrap`](crate::proto::membership::bootstrap).
 //! This module asks the servers, sends the requests, sleeps, and reports progress.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,7 +14,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::error::{Cause, Error, NodeCause};
+use crate::error::{Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
 use crate::proto::membership::identity::stored_view;
@@ -149,7 +148,7 @@ async fn send(
 ) -> Result<(), NodeCause> {
     let deadline = clock::now() + STEP_TIMEOUT;
     let reply = node::call(&*servers[index].node, request.clone(), deadline).await;
-    let reply = reply.map_err(|error| refusal(&servers[index], error))?;
+    let reply = reply.map_err(|error| NodeCause::failed(&servers[index].name, error))?;
     bootstrap.on_reply(clock::now(), index, request, &reply);
     if !matches!(reply, Reply::Done | Reply::Promised(_)) {
         clock::sleep_until(clock::now() + RETRY_DELAY.mul_f64(rand::random())).await;
@@ -206,7 +205,10 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
                 Ok(_) => NodeError::new(NodeErrorKind::Protocol, "no answer to PAST"),
                 Err(error) => error,
             };
-            return Err(Outcome::Refused(refusal(&servers[index], error)));
+            return Err(Outcome::Refused(NodeCause::failed(
+                &servers[index].name,
+                error,
+            )));
         }
     }
     let snapshot = ClusterSnapshot::poll_all(servers).await;
@@ -254,7 +256,7 @@ async fn ask_joining(
                 latest = views.max_by_key(View::id);
             }
             Ok(_) => {}
-            Err(error) => return Ok(Err(refusal(handle, error))),
+            Err(error) => return Ok(Err(NodeCause::failed(&handle.name, error))),
         }
     }
     Ok(Ok(latest))
@@ -330,7 +332,10 @@ async fn distribute(
     }
     let refusals = members.iter().zip(answers).filter_map(|(member, answer)| {
         let error = answer.err().filter(|error| error.kind().is_refusal())?;
-        Some((error.kind().is_transient(), refusal(member, error)))
+        Some((
+            error.kind().is_transient(),
+            NodeCause::failed(&member.name, error),
+        ))
     });
     match refusals.min_by_key(|(is_transient, _)| *is_transient) {
         // Other members may serve the view already, so a retry would hide this refusal.
@@ -371,11 +376,4 @@ fn clock_offset(server: &NodeHandle) -> String {
         "the clock of node {} is {hours:.1} hours {direction} this machine's",
         server.name
     )
-}
-
-fn refusal(server: &NodeHandle, error: NodeError) -> NodeCause {
-    NodeCause {
-        node: Arc::clone(&server.name),
-        cause: Cause::Failed(error),
-    }
 }

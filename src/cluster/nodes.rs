@@ -212,10 +212,7 @@ impl ViewNodes {
                 self.refresh.mark_fences_exhausted(own.epoch);
             }
             Err(error) if error.kind() == NodeErrorKind::Denied && self.joins(from) => {
-                let cause = NodeCause {
-                    node: Arc::clone(&self.handle(from).name),
-                    cause: Cause::Failed(error.clone()),
-                };
+                let cause = NodeCause::failed(&self.handle(from).name, error.clone());
                 if self.locked_out_by.set(cause).is_ok() {
                     self.refresh.wake();
                 }

@@ -1,7 +1,5 @@
 //! Checks the configured nodes outside a view, for a connect or a `force` (PROTOCOL C11, T10).
 
-use std::sync::Arc;
-
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
@@ -60,7 +58,7 @@ impl NonMembers {
                 let message = format!(
                     "{error} (it is not in the known view, but the cluster may be using it; remove it from the configuration only if you know that it has left)"
                 );
-                node_cause(&failure.node, error.kind(), message)
+                NodeCause::failed(&failure.node, NodeError::new(error.kind(), message))
             }
             _ => failure.clone(),
         };
@@ -81,16 +79,12 @@ pub(crate) fn refuse_moved_members(
                 "it has the state of node {}, which the view or the configuration has at another address: list only the server that the other processes use; if the node has moved, keep its old address closed until `ringlock plan move` has been applied",
                 view.member(node).name
             );
-            let cause = node_cause(&seed.name, NodeErrorKind::Unsuitable, message);
+            let cause = NodeCause::failed(
+                &seed.name,
+                NodeError::new(NodeErrorKind::Unsuitable, message),
+            );
             return Err(Error::Node(cause));
         }
     }
     Ok(())
-}
-
-fn node_cause(node: &Arc<str>, kind: NodeErrorKind, message: String) -> NodeCause {
-    NodeCause {
-        node: Arc::clone(node),
-        cause: Cause::Failed(NodeError::new(kind, message)),
-    }
 }

@@ -109,10 +109,10 @@ impl<'p> ClusterSnapshot<'p> {
                 Ok(Reply::Status(status)) => Some(status),
                 other => {
                     let protocol_error = || NodeError::new(NodeErrorKind::Protocol, "no status");
-                    snapshot.silent.push(NodeCause {
-                        node: Arc::clone(&handle.name),
-                        cause: Cause::Failed(other.err().unwrap_or_else(protocol_error)),
-                    });
+                    snapshot.silent.push(NodeCause::failed(
+                        &handle.name,
+                        other.err().unwrap_or_else(protocol_error),
+                    ));
                     None
                 }
             };
@@ -174,10 +174,10 @@ impl<'p> ClusterSnapshot<'p> {
             status.served() == Some(view.id()) && status.nonce.as_ref() != listed
         };
         match self.answers().find(is_other) {
-            Some((handle, _)) => Err(Error::Node(NodeCause {
-                node: Arc::clone(&handle.name),
-                cause: Cause::Failed(NodeError::another_member()),
-            })),
+            Some((handle, _)) => Err(Error::Node(NodeCause::failed(
+                &handle.name,
+                NodeError::another_member(),
+            ))),
             None => Ok(self),
         }
     }

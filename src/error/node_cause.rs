@@ -20,6 +20,14 @@ pub struct NodeCause {
 }
 
 impl NodeCause {
+    /// Creates the cause for a request to `node` that failed with `error`.
+    pub(crate) fn failed(node: &Arc<str>, error: NodeError) -> Self {
+        Self {
+            node: Arc::clone(node),
+            cause: Cause::Failed(error),
+        }
+    }
+
     /// Returns true if the failure may clear without manual intervention.
     pub(crate) fn is_transient(&self) -> bool {
         let Cause::Failed(error) = &self.cause else {
@@ -30,12 +38,10 @@ impl NodeCause {
             NodeErrorKind::Denied | NodeErrorKind::Unsuitable | NodeErrorKind::WrongType
         )
     }
-}
 
-impl NodeCause {
     /// Returns true if the node's server keeps evicting keys.
     pub(crate) fn is_evicting(&self) -> bool {
-        matches!(&self.cause, Cause::Failed(error) if error.kind() == crate::NodeErrorKind::Evicting)
+        matches!(&self.cause, Cause::Failed(error) if error.kind() == NodeErrorKind::Evicting)
     }
 }
 

@@ -1,10 +1,8 @@
 //! Rejects operations that are unsafe on a server that can evict locks.
 
-use std::sync::Arc;
-
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::config::OnDataLoss;
-use crate::error::{Cause, Error, NodeCause};
+use crate::error::{Error, NodeCause};
 use crate::proto::membership::topology::Topology;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
@@ -19,10 +17,10 @@ pub(super) fn refuse_evicting<'a>(
     let reason = format!(
         "the server can evict locks, so it cannot {operation}: set maxmemory-policy to noeviction, also in its configuration file"
     );
-    Err(Error::Node(NodeCause {
-        node: Arc::clone(&server.name),
-        cause: Cause::Failed(NodeError::new(NodeErrorKind::Unsuitable, reason)),
-    }))
+    Err(Error::Node(NodeCause::failed(
+        &server.name,
+        NodeError::new(NodeErrorKind::Unsuitable, reason),
+    )))
 }
 
 /// Rejects a change from `on_data_loss = "continue"` to `"wait"` while a server can evict. Ongoing

@@ -158,6 +158,8 @@ fn a_job_that_finishes_a_force_waits_as_long_as_its_file_requires() {
     let force = ["force", "--abandon", "b", "--i-promise-they-never-return"];
     testbed.interrupt(&force, "waiting for nodes to be readmitted");
     testbed.configure(&testbed.urls()[..1], 1, "max_ttl = \"60s\"");
+    let (status, _) = testbed.both(&["status"], 4);
+    assert!(status.contains("a force has not finished"), "{status}");
     let run = testbed.shell("ringlock exec --no-init k -- true");
     assert!(
         run.code == 3 && run.stderr.contains("a force has not finished"),

@@ -162,17 +162,7 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     let nodes = nodes(&snapshot);
-    let out = nodes.iter().filter(|node| node.state.is_unavailable());
-    let out = out.filter(|node| !snapshot.serves_elsewhere(&node.node));
-    let out: BTreeSet<&str> = out.map(|node| &*node.node).collect();
-    let knowledge = snapshot.view_state();
-    let service = match &snapshot.view {
-        Some(view) => Availability::new(view, &out),
-        None => Availability {
-            summary: (snapshot.served_elsewhere()).unwrap_or_else(|| without_view(&knowledge)),
-            outages: Vec::new(),
-        },
-    };
+    let service = availability(&snapshot, &nodes);
     let meaning = service.human();
     let unconfigured = snapshot.unconfigured();
     let shortfall = snapshot.shortfall(config).map(|shortfall| ShortfallReport {
@@ -198,7 +188,7 @@ pub(crate) async fn run(
         epoch: view.map(|view| view.epoch),
         epoch_ahead_until: snapshot.epoch_ahead_until(),
         on_data_loss: snapshot.view.as_ref().map(View::on_data_loss),
-        knowledge,
+        knowledge: snapshot.view_state(),
         is_degraded: nodes.iter().any(|node| node.state != State::Serving)
             || !unconfigured.is_empty()
             || shortfall.is_some()
@@ -225,6 +215,26 @@ pub(crate) async fn run(
     } else {
         ExitCode::SUCCESS
     })
+}
+
+fn availability(snapshot: &ClusterSnapshot<'_>, nodes: &[Node]) -> Availability {
+    let out = nodes.iter().filter(|node| node.state.is_unavailable());
+    let out = out.filter(|node| !snapshot.serves_elsewhere(&node.node));
+    let out: BTreeSet<&str> = out.map(|node| &*node.node).collect();
+    let knowledge = snapshot.view_state();
+    match &snapshot.view {
+        Some(view) => Availability::new(view, &out),
+        None => Availability {
+            summary: match snapshot.served_elsewhere() {
+                Some(summary) => summary,
+                None if knowledge == ViewState::None && snapshot.is_forcing() => {
+                    "no key can be locked yet, because a force has not finished".into()
+                }
+                None => without_view(&knowledge),
+            },
+            outages: Vec::new(),
+        },
+    }
 }
 
 /// Returns the differences between `config` and the view that can give a key two holders.

@@ -54,6 +54,10 @@ pub(super) fn check(
             {
                 detail += "; an unfinished slot migration can lose locks unnoticed, so drain a node before its slot moves";
             }
+            // D10: during an outage, this could read as advice to replace a server.
+            if config.router.init != Init::Never && snapshot.view.is_some() {
+                detail += "; an empty server's uptime may count toward that wait, so restart a spare server just before it takes over a node's address";
+            }
             report.ok(CHECK, None, detail);
         }
     }
