@@ -96,9 +96,10 @@ pub struct Config {
     /// Whether `nodes` are only seed addresses, and any topology of their cluster is accepted.
     #[serde(skip)]
     pub(crate) only_seeds: bool,
-    /// See [`for_force`](Self::for_force).
+    /// Set by [`for_force`](Self::for_force) to the configured `on_data_loss`, which the force
+    /// applies even if the router is then made to accept either setting.
     #[serde(skip)]
-    pub(crate) is_for_force: bool,
+    pub(crate) force_on_data_loss: Option<OnDataLoss>,
     /// The file that the configuration was loaded from.
     #[serde(skip)]
     pub(crate) origin: Origin,
@@ -397,7 +398,7 @@ impl Config {
     #[doc(hidden)]
     #[must_use]
     pub fn for_force(mut self) -> Self {
-        self.is_for_force = true;
+        self.force_on_data_loss = Some(self.router.on_data_loss);
         self
     }
 

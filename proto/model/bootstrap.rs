@@ -152,6 +152,9 @@ impl Explored {
             Source::OutdatedForce(plan) => {
                 return Some((outdated_force(world, plan)?, plan.homes()));
             }
+            Source::ForceWithNewerFile(plan) => {
+                return Some((self.force_with_newer_file(plan), plan.homes()));
+            }
             Source::OutdatedView(plan) => return self.outdated_goal(world, plan),
             Source::TwoAddresses(second) => return self.goal_with_second_address(world, second),
             Source::ForceInChange(plan) => return self.force_in_change(world, plan),
@@ -186,7 +189,7 @@ impl Explored {
             let may_be_snapshot = !self.is_vouched_for(world, view);
             let is_refused = diverges(view, &configured) && may_be_snapshot;
             let min_wait = if names_all_nodes || may_be_snapshot {
-                Goal::wait_for(&plan.topology())
+                Goal::wait_after(view, &plan.topology())
             } else {
                 Duration::ZERO
             };
@@ -296,6 +299,7 @@ impl Explored {
                 let stopped = match self.source(who) {
                     Source::ForceWithoutView(plan) => &mut world.nodes[..plan.nodes.0],
                     Source::ForceInChange(plan) => &mut world.nodes[plan.nodes.1..],
+                    Source::ForceWithNewerFile(plan) => &mut world.nodes[1..plan.nodes.0],
                     _ => &mut [],
                 };
                 stopped.fill(Shared::new(LockTable::new("stopped")));

@@ -1,4 +1,4 @@
-//! Scenarios in which a `force` pauses or exits, and a process with a file finishes it (F2).
+//! Scenarios in which a `force` is outdated (F1, T5), or a process with a file finishes it (F2).
 
 use std::ops::Range;
 
@@ -104,6 +104,19 @@ pub(crate) const OUTDATED_FORCE: Scenario = Scenario {
     ..FORCE_WITH_PARTIAL_FILES
 };
 
+/// The only remaining node has missed a change to a longer `view_lease`, and the file lists only
+/// that node. The abandoned owner still serves a client.
+pub(crate) const FORCE_WITH_NEWER_FILE: Scenario = Scenario {
+    name: "force with a newer file of one node",
+    sources: &[Source::ForceWithNewerFile(Plan {
+        view_lease: 2,
+        ..nodes(2..3)
+    })],
+    claims: &[Claim::Exclusion],
+    coverage: &[Seen::Granted, Seen::Moved],
+    ..FORCED_START
+};
+
 /// Returns the goal of a [`Source::OutdatedForce`], once the remaining nodes of `plan` are empty.
 pub(crate) fn outdated_force(world: &World, plan: Plan) -> Option<Goal> {
     let view = earlier_view_of(nodes(plan.nodes.0..plan.nodes.1 + 1));
@@ -113,6 +126,16 @@ pub(crate) fn outdated_force(world: &World, plan: Plan) -> Option<Goal> {
 }
 
 impl Explored {
+    /// Returns the goal of a [`Source::ForceWithNewerFile`] whose file describes `plan`.
+    pub(crate) fn force_with_newer_file(&self, plan: Plan) -> Goal {
+        let view = earlier_view_of(nodes(self.scenario.plan().homes()));
+        let mut goal = Goal::force(&view, nodes(plan.homes()).topology());
+        if !self.scenario.is(Mutant::ConfiguredTimesIgnored) {
+            goal.cover_configuration(&plan.topology());
+        }
+        goal
+    }
+
     /// Whether the scenario's mutant keeps coordinators from acting on a server with `status`.
     pub(crate) fn keeps_forced_record(&self, status: &NodeStatus) -> bool {
         self.scenario.is(Mutant::ForcedRecordKept) && has_forced_record(status)
@@ -149,6 +172,7 @@ fn has_forced_record(status: &NodeStatus) -> bool {
 }
 
 each_holds! {
+    a_force_with_a_newer_file_breaks_no_claim: FORCE_WITH_NEWER_FILE,
     an_outdated_force_breaks_no_claim: OUTDATED_FORCE,
     a_force_and_a_shorter_file_break_no_claim: FORCE_WITH_SHORTER_FILE,
     a_force_and_partial_files_break_no_claim: FORCE_WITH_PARTIAL_FILES,

@@ -28,7 +28,8 @@ use crate::deployments::{
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::grace::{GRACE, GRACE_OF_THREE};
 use crate::interrupted_forces::{
-    FORCE_IN_CHANGE, FORCE_WITH_LEAVING_FILE, FORCE_WITH_PARTIAL_FILES, OUTDATED_FORCE,
+    FORCE_IN_CHANGE, FORCE_WITH_LEAVING_FILE, FORCE_WITH_NEWER_FILE, FORCE_WITH_PARTIAL_FILES,
+    OUTDATED_FORCE,
 };
 use crate::losses::{
     FORCE_OR_RESTART, LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT,
@@ -268,6 +269,7 @@ each_is_caught! { Mutant;
     with_a_force_finished_beside_a_leaving_node: LeavingNodesIgnored in FORCE_IN_CHANGE,
     with_an_outdated_force_that_ignores_records: RecordIgnored in OUTDATED_FORCE,
     with_an_outdated_force_left_alone: ForcedRecordKept in OUTDATED_FORCE,
+    with_a_force_that_ignores_its_file: ConfiguredTimesIgnored in FORCE_WITH_NEWER_FILE,
     with_a_view_forgotten_during_a_connect: ViewForgotten in LOST_DURING_CONNECT,
     with_an_outdated_coordinators_view_stored: LaterViewOverwritten in OUTDATED_COORDINATOR,
     with_a_wait_on_an_outdated_views_members: OnlyMembersAwaited in OUTDATED_QUARANTINE,

@@ -128,6 +128,8 @@ pub(crate) enum Source {
     ForceInChange(Plan),
     /// Like `Force`, but from an earlier view that had none of the other current members.
     OutdatedForce(Plan),
+    /// Like `Force`, but from a view with a shorter `view_lease` than the operator's file has.
+    ForceWithNewerFile(Plan),
 }
 
 /// A bounded scenario. By default, clients and nodes are symmetric, so interleavings that differ
@@ -516,6 +518,8 @@ pub(crate) enum Mutant {
     LeavingNodesIgnored,
     /// A router leaves the record of a force in place, even if it knows a later view.
     ForcedRecordKept,
+    /// A force waits only as long as its view requires.
+    ConfiguredTimesIgnored,
     /// A connecting process forgets a view when the servers lose it.
     ViewForgotten,
     /// A quarantine always carries the coordinator's view.

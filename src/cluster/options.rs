@@ -39,7 +39,7 @@ impl ConnectOptions {
     /// the cluster, so its default times count only if the view may be from an old snapshot.
     pub(crate) fn restart_goal(&self, view: &View, may_be_outdated: bool) -> Goal {
         let is_waiting = self.on_mismatch.is_some() || may_be_outdated;
-        let min_wait = is_waiting.then(|| Goal::wait_for(&self.topology));
+        let min_wait = is_waiting.then(|| Goal::wait_after(view, &self.topology));
         let mut goal = Goal::restart(view, min_wait.unwrap_or_default());
         goal.keep_waiting(&self.topology);
         goal

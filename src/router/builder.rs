@@ -218,8 +218,11 @@ impl RouterBuilder {
             .map(|handle| (handle.name, handle.node.address()))
             .collect();
         let address = |node: &NodeConfig| addresses.get(&*node.name).cloned().unwrap_or_default();
+        let on_data_loss = config
+            .force_on_data_loss
+            .unwrap_or(config.router.on_data_loss);
         let options = ConnectOptions {
-            topology: config.topology(address),
+            topology: config.topology(address).with_on_data_loss(on_data_loss),
             init: config.router.init,
             on_mismatch: (!config.only_seeds).then_some(config.router.on_mismatch),
             connect_timeout: config.router.connect_timeout,
@@ -228,7 +231,7 @@ impl RouterBuilder {
             retired_seeds: 0,
             remembered,
             awaits_slow_seeds: false,
-            is_for_force: config.is_for_force,
+            is_for_force: config.force_on_data_loss.is_some(),
         };
         establish(&config, options, Arc::new(registry)).await
     }

@@ -195,3 +195,23 @@ fn a_router_that_knows_a_later_view_ends_a_force_of_a_snapshot() {
         "{repeated:?}"
     );
 }
+
+#[test]
+fn a_force_of_a_snapshot_keeps_the_on_data_loss_of_the_file() {
+    let mut testbed =
+        Testbed::with_times(2, 2, 1, &format!("{SHORT}\non_data_loss = \"continue\""));
+    save(&testbed.servers[0]);
+    change(&testbed, "on-data-loss wait");
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    testbed.servers[1].kill();
+    testbed.servers[0].restart();
+    let run = testbed.shell(&format!("{FORCE} --abandon b"));
+    assert!(
+        run.code == 0 && run.stderr.contains("restart every router"),
+        "{run:?}"
+    );
+    assert_eq!(
+        testbed.run(&["status", "--json"]).json()["on_data_loss"],
+        "wait"
+    );
+}

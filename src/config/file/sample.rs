@@ -82,7 +82,7 @@ fn sample() -> Config {
             .key("/etc/redis/client.key")
             .name("redis.example"),
         only_seeds: false,
-        is_for_force: false,
+        force_on_data_loss: None,
         origin: Origin::default(),
     }
 }

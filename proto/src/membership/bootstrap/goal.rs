@@ -60,9 +60,16 @@ impl Goal {
         topology.max_ttl() + view_lease_among(topology.nodes.len(), topology.view_lease())
     }
 
+    /// Returns the wait that the `configured` times require of the cluster of `view`. A
+    /// configuration with one node may list only part of that cluster (T3).
+    pub fn wait_after(view: &View, configured: &Topology) -> Duration {
+        let nodes = view.len().max(configured.nodes.len());
+        configured.max_ttl() + view_lease_among(nodes, configured.view_lease())
+    }
+
     /// Creates the goal for bootstrapping the cluster of `view` after half or more of the members
-    /// lost their data. `min_wait` is the [wait](Self::wait_for) for the configuration, which may
-    /// be newer than the view.
+    /// lost their data. `min_wait` is the [wait](Self::wait_after) for the configuration, which
+    /// may be newer than the view.
     pub fn restart(view: &View, min_wait: Duration) -> Self {
         let mut requirements = Requirements::from_view(view);
         requirements.wait = restart_wait(view, min_wait);
@@ -186,10 +193,12 @@ impl Goal {
         goal
     }
 
-    /// Applies the `configured` times and permit limits to a `force` where they are stricter. The
-    /// remaining nodes are a minority, and may have missed a change (F1).
+    /// Applies the `configured` times, permit limits and `on_data_loss` to a `force` where they are
+    /// stricter. The remaining nodes are a minority, and may have missed a change (F1).
     pub fn cover_configuration(&mut self, configured: &Topology) {
-        self.requirements.wait = self.requirements.wait.max(Self::wait_for(configured));
+        let wait = configured.max_ttl() + configured.view_lease();
+        self.requirements.wait = self.requirements.wait.max(wait);
+        self.keep_waiting(configured);
         // Limits that the operator changes with the force stay as given.
         let is_unchanged = |view: &View| {
             let mut topologies = view.next().into_iter().chain([view.topology()]);

@@ -13,6 +13,9 @@ use crate::cluster::{Cluster, ServerReport};
 use crate::commands::init;
 use crate::output::{Exit, Failure, Output, span};
 
+/// Printed after a force that has succeeded.
+const IF_RESTORED: &str = "if the remaining servers were empty or had old data, restart every router, because it may not find the new view; and apply again any change that they missed, instead of copying older settings into the configuration";
+
 /// Dangerous: continue without permanently lost nodes when too few remain for a majority.
 ///
 /// All other members must be reachable, and the abandoned nodes must not be. If fewer than half of the
@@ -107,6 +110,12 @@ pub(crate) async fn run(
     config: Config,
     output: Output,
 ) -> Result<ExitCode, Failure> {
+    let code = force(options, config, output).await?;
+    output.note(IF_RESTORED);
+    Ok(code)
+}
+
+async fn force(options: &Options, config: Config, output: Output) -> Result<ExitCode, Failure> {
     let names = options.abandon.join(", ");
     if !options.is_promised {
         let message = format!(

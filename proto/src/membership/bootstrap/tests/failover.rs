@@ -26,7 +26,7 @@ fn a_force_covers_a_change_that_the_remaining_nodes_have_missed() {
     configured.max_ttl_ms = 90_000;
     let mut goal = Goal::force(&missed, missed.topology().clone());
     goal.cover_configuration(&configured);
-    assert_eq!(goal.requirements.wait, secs(90));
+    assert_eq!(goal.requirements.wait, secs(90 + 10));
     for goal in [goal, Goal::finish_force(&missed, configured)] {
         assert_eq!(goal.topology.permits_of("jobs/"), Some(1));
     }
@@ -50,4 +50,12 @@ fn a_force_during_a_change_does_not_exceed_the_configured_permits() {
     let mut goal = Goal::force(&joint, with_permits(3));
     goal.cover_configuration(&with_permits(1));
     assert_eq!(goal.topology.permits_of("jobs/"), Some(1));
+}
+
+#[test]
+fn the_view_lease_of_a_one_node_file_counts_if_the_view_has_more_nodes() {
+    for (nodes, wait) in [(1, 30), (3, 40)] {
+        let view = Servers::new(nodes).lose(first(nodes, 2));
+        assert_eq!(Goal::wait_after(&view, &topology(1, 30)), secs(wait));
+    }
 }
