@@ -108,8 +108,10 @@ pub(crate) const OUTDATED_FORCE: Scenario = Scenario {
 /// that node. The abandoned owner still serves a client.
 pub(crate) const FORCE_WITH_NEWER_FILE: Scenario = Scenario {
     name: "force with a newer file of one node",
+    view_lease: 3,
+    horizon: 4,
     sources: &[Source::ForceWithNewerFile(Plan {
-        view_lease: 2,
+        view_lease: 3,
         ..nodes(2..3)
     })],
     claims: &[Claim::Exclusion],
