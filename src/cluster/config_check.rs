@@ -132,7 +132,8 @@ pub(crate) fn report_override(stored: &View, started: &View) {
 
 /// Warns about the differences that the router accepts.
 pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]) {
-    if let Some(differences) = mismatch(options, view) {
+    // A force reports the differences that remain when it has finished.
+    if let Some(differences) = mismatch(options, view).filter(|_| !options.is_for_force) {
         events::mismatch(view.id(), &differences);
     }
     // D17. Applications may share a cluster under different prefixes on purpose.

@@ -278,7 +278,19 @@ impl ViewNodes {
         ReplyTimeout::new(silence, latest.min(now + half(ttl)), limit.is_some())
     }
 
-    pub(crate) fn causes(&self, refusals: Vec<(NodeIndex, Refusal)>) -> Vec<NodeCause> {
+    /// Explains the `refusals`. Adds a member that has moved on without this router, because an
+    /// attempt that fails on abandoned nodes may not have its reply.
+    pub(crate) fn causes(&self, mut refusals: Vec<(NodeIndex, Refusal)>) -> Vec<NodeCause> {
+        let foreign = self
+            .outlook
+            .lock()
+            .as_ref()
+            .and_then(|it| it.foreign_member);
+        if let Some((node, view)) = foreign
+            && refusals.iter().all(|(other, _)| *other != node)
+        {
+            refusals.push((node, Refusal::Stale(Some(view))));
+        }
         refusals
             .into_iter()
             .map(|(node, refusal)| NodeCause {
@@ -375,6 +387,8 @@ pub(crate) struct Outlook {
     pub(crate) why: KeptOut,
     /// When the bootstrap is expected to finish, if known.
     pub(crate) due: Option<Instant>,
+    /// A member that serves a view which this router does not follow (B6), and that view.
+    pub(crate) foreign_member: Option<(NodeIndex, ViewId)>,
 }
 
 impl Outlook {

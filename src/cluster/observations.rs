@@ -7,8 +7,11 @@ use crate::cluster::driver;
 use crate::cluster::nodes::{Returning, ViewNodes};
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::cluster::timing::MAX_PROPOSAL_DELAY;
+use crate::proto::membership::identity::is_listed;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::transition::Transition;
+use crate::proto::membership::view::View;
+use crate::proto::node::message::ViewId;
 use crate::telemetry::events;
 
 /// Tells `transition` when each member last answered a lock request. A busy router rarely asks
@@ -48,6 +51,18 @@ pub(crate) fn record(
             })
         });
     view_nodes.set_returning(returning.collect());
+}
+
+/// Returns a member whose server serves another view under an unlisted nonce, and that view.
+pub(crate) fn foreign_member(
+    view: &View,
+    snapshot: &ClusterSnapshot<'_>,
+) -> Option<(NodeIndex, ViewId)> {
+    view.indices().find_map(|node| {
+        let status = snapshot.status(&view.member(node).name)?;
+        let served = status.served().filter(|&served| served != view.id())?;
+        (!is_listed(view, node, status)).then_some((node, served))
+    })
 }
 
 /// Logs the readmission wait of each member that is not in `announced`, and updates that list.

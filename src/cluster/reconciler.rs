@@ -421,7 +421,12 @@ impl Reconciler {
         };
         let is_bootstrapping = matches!(why, Some(KeptOut::StartsAnew { .. }));
         let due = self.bootstrap.wait_deadline();
-        view_nodes.set_outlook(why.map(|why| Outlook { why, due }));
+        let foreign_member = observations::foreign_member(&view_nodes.view, snapshot);
+        view_nodes.set_outlook(why.map(|why| Outlook {
+            why,
+            due,
+            foreign_member,
+        }));
         is_bootstrapping
     }
 

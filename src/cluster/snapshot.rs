@@ -384,9 +384,11 @@ impl<'p> ClusterSnapshot<'p> {
             if id.epoch <= known.id().epoch
                 && let Some(view) = self.fetch(id).await
                 && view.cluster() != known.cluster()
-                && self.majority_belongs_to(&view, known)
             {
-                return Some(view);
+                if self.majority_belongs_to(&view, known) {
+                    return Some(view);
+                }
+                events::foreign(id);
             }
         }
         None

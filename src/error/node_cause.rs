@@ -107,7 +107,10 @@ impl fmt::Display for Cause {
             Self::Gone => f.write_str(
                 "no longer has its entry: it was released by force, deleted, flushed or evicted, or the server's clock was stepped",
             ),
-            Self::OtherView(view) => write!(f, "serves view {view}"),
+            Self::OtherView(view) => write!(
+                f,
+                "serves view {view} (if this persists after a `ringlock force`, restart this process)"
+            ),
             Self::NoView => f.write_str(
                 "serves no view: it is sealed, is new, or has lost data; `ringlock status` shows what it waits for",
             ),

@@ -344,7 +344,7 @@ pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
 
 /// A node belongs to another cluster.
 pub(crate) fn foreign(view: ViewId) {
-    warn!(target: VIEW, event = "foreign", %view, "a node of this cluster belongs to another cluster");
+    warn!(target: VIEW, event = "foreign", %view, "a node of this cluster belongs to another cluster; if `ringlock force` has created that cluster, restart this process");
 }
 
 /// An operator abandons nodes.

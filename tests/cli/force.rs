@@ -215,3 +215,18 @@ fn a_force_of_a_snapshot_keeps_the_on_data_loss_of_the_file() {
         "wait"
     );
 }
+
+#[test]
+fn a_router_that_cannot_follow_a_force_says_that_it_needs_a_restart() {
+    let mut testbed = Testbed::short(3, 3, 3);
+    let router = PausedRouter::new(&testbed, Init::Wait);
+    testbed.servers[1..].iter_mut().for_each(|it| it.kill());
+    testbed.servers[0].restart();
+    succeed(
+        &testbed,
+        &format!("{FORCE} --abandon b --abandon c --replicas 1"),
+    );
+    router.resume_until("the error has the advice", |error| {
+        error.unwrap().contains("restart this process")
+    });
+}

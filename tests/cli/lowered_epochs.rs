@@ -61,6 +61,8 @@ fn the_view_of_a_retired_node_does_not_split_the_recreated_cluster() {
         let run = testbed.shell(&format!("ringlock --config old.toml {command}"));
         assert!(run.code == 3 && run.stderr.contains(CONFLICT), "{run:?}");
     }
+    let run = testbed.shell("ringlock --config old.toml status");
+    assert!(run.stdout.contains(CONFLICT), "{run:?}");
     succeed(&testbed, "ringlock exec k -- true");
 }
 
@@ -90,6 +92,13 @@ fn a_snapshot_with_another_key_prefix_blocks_the_bootstrap_until_it_is_deleted()
         run.code == 3 && run.stderr.contains("b, c has key_prefix \"app:\""),
         "{run:?}"
     );
+    for command in ["status", "doctor"] {
+        let (human, _) = testbed.both(&[command], 4);
+        assert!(
+            human.contains("conflicting views") && !human.contains("ringlock readmit"),
+            "{human}"
+        );
+    }
     testbed.servers[0].flush();
     succeed(&testbed, "ringlock init");
 }

@@ -4,6 +4,7 @@ mod access;
 mod addresses;
 mod advice;
 mod clock_epoch;
+mod conflict;
 pub(crate) mod key_prefix;
 pub(crate) mod monitor;
 mod names;

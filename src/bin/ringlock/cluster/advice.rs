@@ -1,6 +1,7 @@
 //! Ready-to-run commands that repair a cluster.
 
 use ringlock::proto::escape::shell_quote;
+use ringlock::proto::membership::foreign_views::Conflict;
 use ringlock::proto::membership::identity::{follows_failovers, identifies, is_listed};
 use ringlock::proto::membership::missed_change::may_have_joined;
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
@@ -11,7 +12,7 @@ use ringlock::proto::quorum::majority;
 use ringlock::{Config, Init};
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Inspection, State, ViewState};
+use super::{ClusterSnapshot, Inspection, State, ViewState, conflict};
 use crate::init_policy;
 use crate::output::printable;
 
@@ -48,6 +49,9 @@ pub(crate) struct Advice {
     /// Whether a `force` has begun and not finished.
     #[serde(skip)]
     is_forcing: bool,
+    /// The conflict between views that must be resolved before any command can succeed.
+    #[serde(skip)]
+    conflict: Option<Conflict>,
 }
 
 impl Advice {
@@ -58,6 +62,9 @@ impl Advice {
 
     /// Returns one line per step.
     pub(crate) fn lines(&self) -> Vec<String> {
+        if let Some(conflict) = &self.conflict {
+            return vec![format!("next: resolve the conflicting views: {conflict}")];
+        }
         let steps = self.next.iter().zip(&self.effects);
         let steps = steps.map(|(command, effect)| format!("next: `{command}` {effect}"));
         let unlisted = self.unlisted.iter().map(|Node { name, address, .. }| {
@@ -125,6 +132,12 @@ impl ClusterSnapshot<'_> {
             advice.unlisted = self.unlisted_members();
         }
         let known = self.view.as_ref().or(stored.as_ref());
+        advice.conflict = known
+            .filter(|view| !self.can_vote(view))
+            .and_then(|view| conflict::find(view, config, &self.server_reports));
+        if advice.conflict.is_some() {
+            return advice;
+        }
         advice.possible_members = known
             .map(|it| self.silent_possible_members(it))
             .unwrap_or_default();

@@ -210,7 +210,7 @@ fn check_key_prefix(config: &Config, view: &View) -> Result<(), Failure> {
         return Ok(());
     };
     let message = format!(
-        "the cluster is already initialized: view {} is active, and {conflict}",
+        "the cluster keeps its stored settings: view {} is active, and {conflict}",
         view.id()
     );
     Err(Failure::new(Exit::Failed, message).next(key_prefix::CONFLICT_REMEDY))
