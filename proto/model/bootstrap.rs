@@ -130,7 +130,9 @@ impl Explored {
                 let view = self.preferred_view(world, world.decided.last()?);
                 return self.restart_goal(world, &view, span(0));
             }
-            Source::EarlierCluster => return self.restart_goal(world, &earlier_view(), span(0)),
+            source @ (Source::EarlierCluster | Source::EarlierClusterWithoutWait) => {
+                return self.restart_goal(world, &earlier_view(source), span(0));
+            }
             Source::Force(plan) => {
                 // F1: where the abandoned nodes return, they have been emptied.
                 let is_down =
@@ -396,8 +398,8 @@ impl Explored {
         if (histories.iter()).any(|history| history.prior.quarantined_for > Some(Duration::ZERO)) {
             self.see(Seen::TakenOver);
         }
-        // D13: the time-derived epoch exceeds every earlier one. A slow clock is years behind.
-        let hours = world.decided.last().unwrap().id().epoch + 2;
+        // A slow clock is years behind.
+        let hours = self.time_based_epoch(world);
         let today = EPOCH_ORIGIN + Duration::from_secs(3600) * hours;
         let clock = |home: usize| {
             let is_slow = self.scenario.slow_clocks.contains(&home);
@@ -442,6 +444,7 @@ impl Explored {
                     prior.quarantined_for = quarantined.flatten()
                 }
                 Some(Mutant::LongestMemoryCounts) => *data_age = oldest.flatten(),
+                Some(Mutant::AcceptedEpochForgotten) => prior.epoch = self.first.id().epoch,
                 Some(Mutant::MemoryOfServed) => {
                     prior.quarantined_for = prior.quarantined_for.max(*data_age);
                 }
@@ -507,8 +510,7 @@ impl Explored {
         let Some(view) = world.starters[who].written().cloned() else {
             return;
         };
-        // The model's clients never use a lower epoch, but new processes would.
-        if !world.fences.are_none() && view.id().epoch <= self.first.id().epoch {
+        if self.lowers_epoch(world, &view) {
             world.record_violation(Claim::FenceOrder, &self.scenario);
         }
         self.decide(world, &view);

@@ -1,21 +1,22 @@
-//! Scenarios in which the cluster was recreated at a lower epoch, and a view from before reappears.
+//! Scenarios in which a bootstrap could lower the epoch, or has lowered it.
 //!
-//! The first view of each scenario is that of the recreated cluster.
+//! Where a view from before that reappears, the first view is that of the recreated cluster.
 
 use std::ops::Range;
 
 use ringlock_proto::membership::bootstrap::Goal;
+use ringlock_proto::membership::data_loss::OnDataLoss;
 use ringlock_proto::membership::foreign_views::{ForeignViews, ServerView};
 use ringlock_proto::membership::missed_change::prefers_stored;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 
 use crate::bootstrap::latest_document;
-use crate::cluster::{home_of, name};
+use crate::cluster::{Plan, home_of, name};
 use crate::deployments::{ONE_NODE, ONE_URL_ALONE, STALE_FILE_ALONE};
 use crate::faults;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Loss, Mutant, Scenario, Source, at};
+use crate::scenario::{Aim, Loss, Mutant, Scenario, Source, at};
 use crate::scenarios::each_holds;
 use crate::world::{Explored, World};
 
@@ -58,13 +59,56 @@ pub(crate) const EARLIER_SNAPSHOT: Scenario = Scenario {
     ..ONE_URL_ALONE
 };
 
-/// Returns the last view of the cluster that was lost.
-pub(crate) fn earlier_view() -> View {
+/// Two routers resume with `on_data_loss = "continue"`, and one takes over the other's bootstrap.
+pub(crate) const RESUMED_WITHOUT_WAIT: Scenario = Scenario {
+    name: "two resumed routers would not wait",
+    attempts: [0, 0],
+    horizon: 4,
+    starters: &[1, 1],
+    sources: &[Source::EarlierClusterWithoutWait; 2],
+    claims: &[Claim::KeepsWaiting],
+    coverage: &[Seen::TakenOver],
+    ..RESUMED_WITH_SHORTER_TTL
+};
+
+/// The epoch is raised ahead of the clock. The servers restart after they have voted for that, so
+/// a bootstrap cannot ask them what they have accepted.
+pub(crate) const RESTARTED_AFTER_RAISE: Scenario = Scenario {
+    name: "voters restart after a raise",
+    nodes: 2,
+    replicas: 1,
+    attempts: [0, 0],
+    horizon: 2,
+    loss_tick: Some(0),
+    is_vote_brief: true,
+    raises: true,
+    losses: 2,
+    losable: &[0, 1],
+    coordinators: &[&[Aim::Outdate]],
+    ballots: &[1],
+    sources: &[Source::File(Plan {
+        nodes: (0, 2),
+        ..ONE_NODE
+    })],
+    claims: &[Claim::FenceOrder],
+    coverage: &[Seen::TakenOver],
+    ..ONE_URL_ALONE
+};
+
+/// Returns the last view of the cluster that was lost, as `source` knows it.
+pub(crate) fn earlier_view(source: Source) -> View {
+    let on_data_loss = match source {
+        Source::EarlierClusterWithoutWait => OnDataLoss::Continue,
+        _ => OnDataLoss::Wait,
+    };
     let nonces = ONE_NODE.nonces(&ONE_NODE, |_| EARLIER_NONCE.into());
-    let topology = ONE_NODE
-        .topology()
-        .named("earlier")
-        .with_key_prefix("earlier:");
+    let topology = Plan {
+        on_data_loss,
+        ..ONE_NODE
+    }
+    .topology()
+    .named("earlier")
+    .with_key_prefix("earlier:");
     View::stable(40, topology, &nonces).unwrap()
 }
 
@@ -72,12 +116,30 @@ pub(crate) fn earlier_view() -> View {
 pub(crate) fn earlier_snapshot() -> LockTable {
     let mut table = LockTable::new("run-0");
     faults::quarantine(&mut table, at(0), EARLIER_NONCE);
-    faults::adopt(&mut table, &earlier_view(), 0);
+    faults::adopt(&mut table, &earlier_view(Source::EarlierCluster), 0);
     table.restart("run-2");
     table
 }
 
 impl Explored {
+    /// Returns the time-based epoch, which exceeds every earlier one (D13) except a raised one.
+    pub(crate) fn time_based_epoch(&self, world: &World) -> u32 {
+        let passed = world.decided.last().filter(|_| !self.scenario.raises);
+        passed.unwrap_or(&self.first).id().epoch + 2
+    }
+
+    /// Whether fences decrease if a bootstrap installs `view`. The model's clients never use a lower
+    /// epoch, but new processes would.
+    pub(crate) fn lowers_epoch(&self, world: &World, view: &View) -> bool {
+        let epoch = view.id().epoch;
+        let mut earlier = world
+            .decided
+            .iter()
+            .filter(|it| it.cluster() != view.cluster());
+        !world.fences.are_none() && epoch <= self.first.id().epoch
+            || self.scenario.raises && earlier.any(|it| it.id().epoch >= epoch)
+    }
+
     /// Returns the view from which a router that remembers `known` continues.
     pub(crate) fn preferred_view(&self, world: &World, known: &View) -> View {
         let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
@@ -109,11 +171,16 @@ impl Explored {
         let foreign = ForeignViews::new(goal.known_view.as_ref()?, found);
         let covered = goal.cover(&foreign, &[]);
         covered.inspect_err(|_| self.see(Seen::Refused)).ok()?;
+        if self.scenario.is(Mutant::StricterViewOverwritten) {
+            goal.keep_view_on.clear();
+        }
         Some(goal)
     }
 }
 
 each_holds! {
+    resumed_routers_without_a_wait_break_no_claim: RESUMED_WITHOUT_WAIT,
+    voters_that_restart_after_a_raise_break_no_claim: RESTARTED_AFTER_RAISE,
     a_resumed_router_with_a_shorter_ttl_breaks_no_claim: RESUMED_WITH_SHORTER_TTL,
     a_resumed_router_with_fewer_nodes_breaks_no_claim: RESUMED_WITH_FEWER_NODES,
     a_resumed_router_with_another_prefix_breaks_no_claim: RESUMED_WITH_OTHER_PREFIX,

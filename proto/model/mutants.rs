@@ -36,7 +36,8 @@ use crate::losses::{
     OWNER_LOST, REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
 };
 use crate::lowered_epochs::{
-    EARLIER_SNAPSHOT, RESUMED_WITH_FEWER_NODES, RESUMED_WITH_OTHER_PREFIX, RESUMED_WITH_SHORTER_TTL,
+    EARLIER_SNAPSHOT, RESTARTED_AFTER_RAISE, RESUMED_WITH_FEWER_NODES, RESUMED_WITH_OTHER_PREFIX,
+    RESUMED_WITH_SHORTER_TTL, RESUMED_WITHOUT_WAIT,
 };
 use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
 use crate::missed_changes::{
@@ -259,6 +260,8 @@ each_is_caught! { Mutant;
     with_the_epoch_of_slow_clocks: SlowestClock in SLOW_CLOCKS,
     with_joining_nodes_left_running: JoiningNodesIgnored in LOST_IN_CHANGE,
     with_an_accepted_change_ignored: JoiningNodesIgnored in LOST_AFTER_CHANGE,
+    with_a_stricter_view_overwritten: StricterViewOverwritten in RESUMED_WITHOUT_WAIT,
+    with_an_accepted_epoch_forgotten: AcceptedEpochForgotten in RESTARTED_AFTER_RAISE,
     with_a_foreign_ttl_ignored: ForeignViewIgnored in RESUMED_WITH_SHORTER_TTL,
     with_foreign_members_ignored: ForeignViewIgnored in RESUMED_WITH_FEWER_NODES,
     with_a_foreign_prefix_ignored: ForeignViewIgnored in RESUMED_WITH_OTHER_PREFIX,

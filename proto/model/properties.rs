@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use ringlock_proto::membership::loss_waits::waits_after_loss;
 use ringlock_proto::membership::view::View;
 use stateright::Property;
 
@@ -32,6 +33,8 @@ pub(crate) enum Claim {
     /// A bootstrap keeps the recorded key prefix. Processes with different prefixes do not exclude
     /// each other.
     OneKeyPrefix,
+    /// No bootstrap switches the cluster to `on_data_loss = "continue"`.
+    KeepsWaiting,
     /// A lease whose entries are all live is not lost to a contender, and no
     /// contender blocks its extends.
     NoPreemption,
@@ -214,6 +217,9 @@ impl Claim {
                     .decided
                     .iter()
                     .all(|view| view.topology().key_prefix() == first)
+            }),
+            Self::KeepsWaiting => Property::always("keeps waiting", |_, world: &World| {
+                world.decided.iter().all(|view| waits_after_loss(view))
             }),
             Self::NoPreemption => unbroken!(NoPreemption, "L2 not robbed"),
             Self::AbortWins => unbroken!(AbortWins, "an abort wins"),

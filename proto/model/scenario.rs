@@ -108,6 +108,8 @@ pub(crate) enum Source {
     Memory,
     /// A router that was paused while the cluster was recreated at a lower epoch.
     EarlierCluster,
+    /// Like `EarlierCluster`, but that cluster had `on_data_loss = "continue"`.
+    EarlierClusterWithoutWait,
     /// A configuration file.
     File(Plan),
     /// Like `File`, but the process read the first view before the servers lost it.
@@ -510,6 +512,10 @@ pub(crate) enum Mutant {
     UnreachableNodesIgnored,
     /// A bootstrap ignores views with another cluster name and a lower epoch.
     ForeignViewIgnored,
+    /// A quarantine replaces a foreign view that has stricter settings.
+    StricterViewOverwritten,
+    /// PAST reports only the epoch of the first view, not one that the server has accepted.
+    AcceptedEpochForgotten,
     /// A process continues from the stored view with the highest epoch, whatever its cluster.
     HigherEpochPreferred,
     /// A process finishes a force on any servers that have its record.

@@ -62,6 +62,7 @@ fn a_force_on_an_empty_node_needs_the_whole_file_and_makes_jobs_wait() {
         run.code == 2 && run.stderr.contains("b is not configured"),
         "{run:?}"
     );
+    assert!(run.stderr.contains("with the current file"), "{run:?}");
     let arguments = ["force", "--abandon", "b", "--i-promise-they-never-return"];
     testbed.interrupt(&arguments, "waiting until all earlier locks");
     testbed.configure(&testbed.urls()[..1], 1, SHORT);
@@ -159,7 +160,10 @@ fn a_job_that_finishes_a_force_waits_as_long_as_its_file_requires() {
     testbed.interrupt(&force, "waiting for nodes to be readmitted");
     testbed.configure(&testbed.urls()[..1], 1, "max_ttl = \"60s\"");
     let (status, _) = testbed.both(&["status"], 4);
-    assert!(status.contains("a force has not finished"), "{status}");
+    assert!(
+        status.contains("a force has not finished") && !status.contains("could vote"),
+        "{status}"
+    );
     let run = testbed.shell("ringlock exec --no-init k -- true");
     assert!(
         run.code == 3 && run.stderr.contains("a force has not finished"),
@@ -229,4 +233,20 @@ fn a_router_that_cannot_follow_a_force_says_that_it_needs_a_restart() {
     router.resume_until("the error has the advice", |error| {
         error.unwrap().contains("restart this process")
     });
+}
+
+#[test]
+fn a_force_exceeds_an_epoch_that_the_remaining_node_has_only_voted_for() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    let accepted = 400_000;
+    redis::Cmd::hset("ringlock!m", "next", format!("{accepted}:{:032x}", 0))
+        .exec(&mut testbed.servers[0].client())
+        .unwrap();
+    testbed.servers[1].kill();
+    succeed(&testbed, &format!("{FORCE} --abandon b"));
+    let run = testbed.shell("ringlock exec k -- printenv RINGLOCK_FENCE");
+    assert!(
+        run.stdout.trim().parse::<u64>().unwrap() >> 44 > accepted,
+        "{run:?}"
+    );
 }

@@ -169,3 +169,19 @@ fn init_and_status_report_a_member_that_serves_another_cluster() {
         "{run:?}"
     );
 }
+
+#[test]
+fn an_interrupted_bootstrap_keeps_the_lower_permit_limit_of_the_recreated_cluster() {
+    let mut testbed = raised(2);
+    change(&testbed, "permits jobs/ 3");
+    save(&testbed.servers[0]);
+    let settings =
+        "max_ttl = \"3s\"\nview_lease = \"300ms\"\n[[permits]]\nprefix = \"jobs/\"\npermits = 1";
+    recreate(&testbed, &[0, 1], settings);
+    testbed.servers[0].restart();
+    restart_with_data(&mut testbed.servers[1]);
+    testbed.interrupt(&["init"], "waiting until all earlier locks");
+    testbed.configure(&testbed.urls()[..2], 1, SHORT);
+    let view = PausedRouter::new(&testbed, Init::Wait).router.view();
+    assert_eq!(view.topology().permits_of("jobs/"), Some(1));
+}

@@ -171,6 +171,14 @@ impl Bootstrap {
         }
         self.merged = self.merged.merge(Requirements::from_view(&view));
         (self.goal.known_view, self.has_later_view) = (Some(view), true);
+        // The next bootstrap must find the view on at least one server.
+        if self
+            .servers
+            .iter()
+            .all(|it| self.goal.keep_view_on.contains(&it.name))
+        {
+            self.goal.keep_view_on.remove(&self.servers[0].name);
+        }
         self.restart_wait();
     }
 
@@ -294,7 +302,9 @@ impl Bootstrap {
             let mut record = self.goal.record(&server.name, &server.status, required);
             record.skipped = skipped;
             let nonce = record.to_nonce(&fresh());
-            let request = match &self.goal.known_view {
+            let keeps_view =
+                self.goal.keep_view_on.contains(&server.name) && server.status.nonce.is_some();
+            let request = match self.goal.known_view.as_ref().filter(|_| !keeps_view) {
                 Some(view) => quarantine_with_view(&server.status, nonce, view),
                 None => quarantine(&server.status, nonce),
             };

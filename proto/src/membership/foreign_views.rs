@@ -15,7 +15,8 @@ use crate::membership::cluster_name::origin;
 use crate::membership::identity::{identify, is_stopped_by};
 use crate::membership::loss_waits::restart_wait;
 use crate::membership::quarantine_record::QuarantineRecord;
-use crate::membership::topology::Node;
+use crate::membership::shortfall::keeps_permit_limits;
+use crate::membership::topology::{Node, Topology};
 use crate::membership::view::View;
 use crate::node::message::NodeStatus;
 
@@ -49,6 +50,14 @@ impl ServerView {
         !self.is_referral() && origin(self.view.cluster()) != origin(own.cluster())
     }
 
+    /// Returns true if the view has a lower permit limit or a stricter `on_data_loss` than `known`.
+    fn is_stricter_than(&self, known: &View) -> bool {
+        let allows = |own: &Topology, other: &Topology| {
+            own.on_data_loss().accepts(other.on_data_loss()) && keeps_permit_limits(own, other)
+        };
+        !topologies(&self.view).all(|own| topologies(known).all(|other| allows(own, other)))
+    }
+
     /// Returns true if the view's cluster may keep granting locks without the nodes `stopped`.
     fn survives(&self, stopped: &[Node]) -> bool {
         let is_named = |name: &str| stopped.iter().any(|it| it.name == name);
@@ -58,6 +67,10 @@ impl ServerView {
             && !self.view.members().all(|it| is_named(&it.name));
         is_in_use || !is_stopped_by(&self.view, stopped)
     }
+}
+
+fn topologies(view: &View) -> impl Iterator<Item = &Topology> {
+    view.next().into_iter().chain([view.topology()])
 }
 
 /// The views that may have replaced a known view, whatever their epochs.
@@ -104,12 +117,15 @@ impl ForeignViews {
             .map_or(Ok(()), Err)
     }
 
-    /// Returns true if the view on the server of `node` forbids a bootstrap of `known`.
-    pub(super) fn has_conflict_on(&self, node: &str, known: &View) -> bool {
+    /// Returns the nodes whose view a quarantine must not replace with `known`: it conflicts, or has a
+    /// stricter setting that a quarantine record cannot store.
+    pub(super) fn must_keep(&self, known: &View) -> BTreeSet<String> {
         let stopped: Vec<Node> = known.members().cloned().collect();
         self.found
             .iter()
-            .any(|it| it.node == node && self.conflict(it, &stopped).is_some())
+            .filter(|it| it.is_stricter_than(known) || self.conflict(it, &stopped).is_some())
+            .map(|it| it.node.clone())
+            .collect()
     }
 
     fn conflict(&self, server: &ServerView, stopped: &[Node]) -> Option<Conflict> {
@@ -195,7 +211,6 @@ mod tests {
     use super::*;
     use crate::membership::bootstrap::Goal;
     use crate::membership::data_loss::OnDataLoss;
-    use crate::membership::topology::Topology;
 
     #[test]
     fn a_stored_view_of_a_recreated_cluster_lengthens_the_wait() {

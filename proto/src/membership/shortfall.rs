@@ -225,6 +225,16 @@ impl Node {
     }
 }
 
+/// Returns true if every semaphore of `stored` also exists in `configured`, with no more permits.
+pub(super) fn keeps_permit_limits(stored: &Topology, configured: &Topology) -> bool {
+    let mut limits = stored.permits.iter().chain(&configured.permits);
+    limits.all(|limit| {
+        let own = configured.permits_of(&limit.prefix);
+        let stored = stored.permits_of(&limit.prefix);
+        stored.is_none_or(|stored| own.is_some_and(|own| own <= stored))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -372,7 +372,7 @@ impl LockTable {
         self.member = Some(Member {
             since: Some(before.unwrap_or(now)),
             // T4: a bootstrap must choose a higher epoch, or fences would decrease.
-            past: self.member.as_ref().map_or(0, Member::epoch),
+            past: self.member.as_ref().map_or(0, Member::epoch_with_vote),
             nonce: Arc::clone(nonce),
             stamped: Arc::clone(&self.incarnation),
             view: None,

@@ -453,7 +453,8 @@ pub struct NodeStatus {
 /// What a node remembers from before it was quarantined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PriorState {
-    /// The highest epoch that the node has served, or 0 if it has no record of one.
+    /// The highest epoch that the node has served, or had accepted before a quarantine. 0 if it has no
+    /// record of one.
     pub epoch: u32,
     /// How long the node has been quarantined and has granted nothing, by its own clock and across
     /// nonce changes. `None` if the node is not quarantined or has not stored the start time.

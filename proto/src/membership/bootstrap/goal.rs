@@ -1,5 +1,6 @@
 //! The target topology and requirements of a bootstrap, derived from what the process knows.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::membership::data_loss::OnDataLoss;
@@ -8,7 +9,7 @@ use crate::membership::identity::has_left;
 use crate::membership::loss_waits::{restart_wait, view_lease_among};
 use crate::membership::missed_change::is_same_node;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
-use crate::membership::shortfall::Shortfall;
+use crate::membership::shortfall::{Shortfall, keeps_permit_limits};
 use crate::membership::topology::{Node, PermitLimit, Topology};
 use crate::membership::view::View;
 use crate::node::message::NodeStatus;
@@ -29,6 +30,9 @@ pub struct Goal {
     pub known_view: Option<View>,
     /// The views with other cluster names that the goal [covers](Self::cover).
     pub foreign_views: Vec<View>,
+    /// The nodes that keep their foreign view in quarantine, so that a process which continues the
+    /// bootstrap covers it too (T11).
+    pub keep_view_on: BTreeSet<String>,
     /// The configured nodes, if they [may be newer](Self::cover_missed_change) than the known view.
     pub configured_nodes: Vec<Node>,
 }
@@ -51,6 +55,7 @@ impl Goal {
             is_unused,
             known_view: None,
             foreign_views: Vec::new(),
+            keep_view_on: BTreeSet::new(),
             configured_nodes: Vec::new(),
         }
     }
@@ -101,6 +106,9 @@ impl Goal {
         let known = self.known_view.iter().flat_map(View::members);
         let stopped = known.chain(&self.topology.nodes).chain(abandoned);
         foreign.check(stopped)?;
+        if let Some(known) = &self.known_view {
+            self.keep_view_on.extend(foreign.must_keep(known));
+        }
         for view in foreign.views() {
             for topology in view.next().into_iter().chain([view.topology()]) {
                 self.keep_waiting(topology);
@@ -280,6 +288,7 @@ impl Goal {
             is_unused: false,
             known_view: Some(view.clone()),
             foreign_views: Vec::new(),
+            keep_view_on: BTreeSet::new(),
             configured_nodes: Vec::new(),
         }
     }
@@ -334,14 +343,4 @@ fn with_replicas_up_to(limit: usize, stored: &Topology, topology: &Topology) -> 
         other.replicas = count(&other.prefix);
     }
     raised
-}
-
-/// Returns true if every semaphore of `stored` also exists in `configured`, with no more permits.
-fn keeps_permit_limits(stored: &Topology, configured: &Topology) -> bool {
-    let mut limits = stored.permits.iter().chain(&configured.permits);
-    limits.all(|limit| {
-        let own = configured.permits_of(&limit.prefix);
-        let stored = stored.permits_of(&limit.prefix);
-        stored.is_none_or(|stored| own.is_some_and(|own| own <= stored))
-    })
 }

@@ -229,11 +229,11 @@ impl Transition {
                     .unwrap_or_default();
                 let nonce = record.to_nonce(&fresh);
                 // T2, T11: only the server's own view tells later processes that it was retired, or
-                // about a conflict.
+                // about a conflict or stricter settings.
                 let has_later_view = status
                     .serving
                     .is_some_and(|it| it.epoch > self.view.id().epoch);
-                if has_later_view || self.foreign_views.has_conflict_on(name, &self.view) {
+                if has_later_view || self.foreign_views.must_keep(&self.view).contains(name) {
                     return quarantine(status, nonce);
                 }
                 quarantine_with_view(status, nonce, &self.view)

@@ -12,8 +12,8 @@ pub(super) struct Member {
     pub(super) stamped: Incarnation,
     /// Start of the current quarantine, across all its nonces.
     pub(super) since: Option<Instant>,
-    /// The highest epoch served before the quarantine. A bootstrap chooses a higher one. ADOPT does
-    /// not check it, so a server from another cluster can join a cluster with lower epochs.
+    /// The highest epoch served or accepted before the quarantine. A bootstrap chooses a higher one.
+    /// ADOPT does not check it, so a server from another cluster can join a cluster with lower epochs.
     pub(super) past: u32,
     pub(super) view: Option<(ViewId, Arc<str>)>,
     /// The epoch and document of the latest view that is stored during a quarantine.
@@ -49,9 +49,15 @@ impl Member {
         }
     }
 
-    /// Returns the highest epoch that the node has served.
+    /// Returns the higher of the served epoch and [`past`](Self::past).
     pub(super) fn epoch(&self) -> u32 {
         let served = self.view.as_ref().map_or(0, |(view, _)| view.epoch);
         served.max(self.past)
+    }
+
+    /// Returns the epoch that a quarantine remembers. Other members may have served the accepted view.
+    pub(super) fn epoch_with_vote(&self) -> u32 {
+        let accepted = self.accepted.as_ref().map_or(0, |it| it.view.epoch);
+        accepted.max(self.epoch())
     }
 }

@@ -276,6 +276,8 @@ fn state(
             format!("it serves view {view}; the next router that connects sends it the newest view"),
         ),
         NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(name, left)),
+        // Repeating the force would restart the wait.
+        NodeState::Quarantined if snapshot.is_forcing() => (State::Quarantined, "it grants nothing until the force has finished".into()),
         NodeState::Quarantined => (State::Quarantined, quarantined(left)),
         NodeState::Absent => (State::Absent, absent(seen, report.node)),
     };

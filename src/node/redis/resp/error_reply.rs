@@ -64,7 +64,7 @@ use NodeErrorKind::{Denied, NotReady, Overloaded, Unsuitable, WrongType};
 use Pattern::{Codes, Words};
 
 /// The first rule that matches counts.
-const RULES: [Rule; 17] = [
+const RULES: [Rule; 18] = [
     rule(
         Codes(&["WRONGTYPE"]),
         WrongType,
@@ -109,10 +109,16 @@ const RULES: [Rule; 17] = [
         NodeError::REPLICA_MESSAGE,
     ),
     rule(
-        Codes(&["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN"]),
+        Codes(&["MOVED", "ASK", "TRYAGAIN"]),
         NotReady,
         Ends,
-        "Redis Cluster is moving the node's slot to another server, or no server has the slot: locating it again",
+        "Redis Cluster is moving the node's slot to another server: locating it again",
+    ),
+    rule(
+        Codes(&["CLUSTERDOWN"]),
+        NotReady,
+        Ends,
+        "Redis Cluster does not serve the node's slot; unless cluster-require-full-coverage is no, one lost primary stops every slot",
     ),
     rule(
         Codes(&["LOADING"]),

@@ -1,12 +1,12 @@
 -- QUARANTINE: compare-and-set of the nonce; the node then serves nothing. It
--- remembers the highest epoch that it has served, the document of the latest view (its
+-- remembers the highest epoch that it has served or accepted, the document of the latest view (its
 -- own, or the one given), and since when it has been quarantined, under whatever nonces.
 -- KEYS: id, member, counters. ARGV: expected nonce ('' for none), expected
 -- view ('' for none), new nonce, incarnation, keys evicted before ('' for none);
 -- then nothing, or for SEAL the ballot that must be the last one promised ('' for any), or
 -- the epoch and document of a view to store; mark. SEAL needs the stamp of that incarnation.
 -- Replies {mark, answer}: 1; or, where it is not as expected, as STATUS does.
-local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc', 'doc_epoch', 'promised', 'served')
+local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc', 'doc_epoch', 'promised', 'served', 'next')
 local nonce, serving = member[1] or '', redis.call('GET', KEYS[1]) or ''
 local is_late_seal = #ARGV == 7 and (member[2] ~= ARGV[4] or ARGV[6] ~= '' and member[8] ~= ARGV[6])
 if nonce ~= ARGV[1] or serving ~= ARGV[2] or is_late_seal then
@@ -18,7 +18,8 @@ if not since or serving ~= '' or member[3] or member[2] ~= ARGV[4] then
   local time = redis.call('TIME')
   since = string.format('%.0f', time[1] * 1000 + math.floor(time[2] / 1000))
 end
-local served = math.max(tonumber(member[3] or 0) or 0, tonumber(member[9] or member[4] or 0) or 0)
+local accepted = tonumber(string.match(member[10] or '', '^%d+') or 0)
+local served = math.max(accepted, tonumber(member[3] or 0) or 0, tonumber(member[9] or member[4] or 0) or 0)
 -- Earlier versions bootstrap above `past` alone, so it covers the given view too.
 local past = math.max(served, tonumber(member[4] or 0) or 0, #ARGV == 8 and tonumber(ARGV[6]) or 0)
 local doc, doc_epoch = member[6], member[3] or member[7] or '0'
