@@ -124,7 +124,7 @@ pub enum Error {
     /// have moved to other nodes.
     #[error(
         "{key}: fewer than {needed} nodes of the cluster confirm the view: {}",
-        Causes(causes)
+        unconfirmed_reason(causes)
     )]
     Unconfirmed {
         /// The key to lock.
@@ -312,6 +312,14 @@ pub enum Error {
         "the router belongs to the process that this one was forked from: create one after the fork"
     )]
     Forked,
+}
+
+/// An attempt records no cause for a silent node outside the key's replicas.
+fn unconfirmed_reason(causes: &[NodeCause]) -> String {
+    match causes {
+        [] => "too few have answered; `ringlock status` shows which".into(),
+        _ => Causes(causes).to_string(),
+    }
 }
 
 #[doc(hidden)]

@@ -157,6 +157,14 @@ impl Explored {
             Source::ForceWithNewerFile(plan) => {
                 return Some((self.force_with_newer_file(plan), plan.homes()));
             }
+            Source::ReferredAfterReading(plan) => return self.referred_goal(world, plan),
+            Source::MeetsFormerPrimary => {
+                return self.restart_goal(
+                    world,
+                    &*self.stored(world, self.scenario.plan())?,
+                    span(0),
+                );
+            }
             Source::OutdatedView(plan) => return self.outdated_goal(world, plan),
             Source::TwoAddresses(second) => return self.goal_with_second_address(world, second),
             Source::ForceInChange(plan) => return self.force_in_change(world, plan),
@@ -205,7 +213,7 @@ impl Explored {
         }
         let stored = self.stored(world, plan).map(Arc::unwrap_or_clone);
         let remembered = read.filter(|_| !self.scenario.is(Mutant::ViewForgotten));
-        if let Some(view) = latest_known(stored, false, remembered.cloned()) {
+        if let Some(view) = latest_known(stored, [], remembered.cloned()) {
             if names_all_nodes && self.finishes_force(world, plan) {
                 return Some((Goal::finish_force(&view, plan.topology()), plan.homes()));
             }
@@ -216,6 +224,7 @@ impl Explored {
                 .filter(|_| names_all_nodes && !plan.homes().any(is_retired))
                 .map(|goal| (goal, plan.homes()));
             let (mut goal, servers) = as_configured.unwrap_or(as_stored);
+            goal.cover_remembered(remembered);
             if self.scenario.is(Mutant::OwnSettingApplies) {
                 goal.requirements.wait =
                     Goal::first(plan.topology(), true, false).requirements.wait;
@@ -359,6 +368,10 @@ impl Explored {
             // D12: a router polls the servers during the wait.
             self.read_nodes(world, 0);
             let _ = self.act(world, 0);
+        }
+        if (self.source(who), tries, run.nonces) == (Source::MeetsFormerPrimary, 1, 0) {
+            run.bootstrap
+                .learn(earlier_view(Source::MeetsFormerPrimary));
         }
         self.stop_replaced_server(world, &mut run.bootstrap);
         self.observe(world, (who, starter), &mut run);

@@ -59,6 +59,17 @@ pub(crate) const EARLIER_SNAPSHOT: Scenario = Scenario {
     ..ONE_URL_ALONE
 };
 
+/// A former primary has a snapshot with another key prefix, and both members have the current view.
+pub(crate) const SNAPSHOT_ON_FORMER_PRIMARY: Scenario = Scenario {
+    name: "a former primary has an earlier cluster",
+    nodes: 2,
+    max_ttl: 1,
+    ttl: 1,
+    starters: &[2],
+    sources: &[Source::MeetsFormerPrimary],
+    ..RESUMED_WITH_OTHER_PREFIX
+};
+
 /// Two routers resume with `on_data_loss = "continue"`, and one takes over the other's bootstrap.
 pub(crate) const RESUMED_WITHOUT_WAIT: Scenario = Scenario {
     name: "two resumed routers would not wait",
@@ -97,18 +108,16 @@ pub(crate) const RESTARTED_AFTER_RAISE: Scenario = Scenario {
 
 /// Returns the last view of the cluster that was lost, as `source` knows it.
 pub(crate) fn earlier_view(source: Source) -> View {
-    let on_data_loss = match source {
-        Source::EarlierClusterWithoutWait => OnDataLoss::Continue,
-        _ => OnDataLoss::Wait,
+    let plan = match source {
+        Source::EarlierClusterWithoutWait => Plan {
+            on_data_loss: OnDataLoss::Continue,
+            ..ONE_NODE
+        },
+        Source::MeetsFormerPrimary => SNAPSHOT_ON_FORMER_PRIMARY.plan(),
+        _ => ONE_NODE,
     };
-    let nonces = ONE_NODE.nonces(&ONE_NODE, |_| EARLIER_NONCE.into());
-    let topology = Plan {
-        on_data_loss,
-        ..ONE_NODE
-    }
-    .topology()
-    .named("earlier")
-    .with_key_prefix("earlier:");
+    let nonces = plan.nonces(&plan, |_| EARLIER_NONCE.into());
+    let topology = plan.topology().named("earlier").with_key_prefix("earlier:");
     View::stable(40, topology, &nonces).unwrap()
 }
 
@@ -179,6 +188,7 @@ impl Explored {
 }
 
 each_holds! {
+    a_former_primarys_snapshot_breaks_no_claim: SNAPSHOT_ON_FORMER_PRIMARY,
     resumed_routers_without_a_wait_break_no_claim: RESUMED_WITHOUT_WAIT,
     voters_that_restart_after_a_raise_break_no_claim: RESTARTED_AFTER_RAISE,
     a_resumed_router_with_a_shorter_ttl_breaks_no_claim: RESUMED_WITH_SHORTER_TTL,

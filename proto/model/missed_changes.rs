@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use ringlock_proto::membership::bootstrap::Goal;
 use ringlock_proto::membership::missed_change::{
-    is_non_member, may_have_joined, may_have_lost_locks, prefers_stored,
+    is_non_member, latest_known, may_have_joined, may_have_lost_locks, prefers_stored,
 };
 use ringlock_proto::membership::non_members::ReplyPolicy;
 use ringlock_proto::membership::view::View;
-use ringlock_proto::node::message::{NodeErrorKind, NodeState};
+use ringlock_proto::node::message::{NodeErrorKind, NodeState, NodeStatus};
 
 use crate::cluster::{Plan, home_of, name};
 use crate::deployments::{
@@ -18,7 +18,7 @@ use crate::deployments::{
 use crate::faults;
 use crate::losses::LOST_AFTER_CHANGE;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Aim, Loss, Mutant, Scenario, Source};
+use crate::scenario::{Aim, Loss, Mutant, Scenario, Source, span};
 use crate::scenarios::each_holds;
 use crate::world::{Explored, World};
 
@@ -76,6 +76,27 @@ pub(crate) const LOST_DURING_CONNECT: Scenario = Scenario {
     loss: Some(Loss::Wipe),
     sources: &[Source::FileAfterReading(ONE_NODE)],
     ..STALE_FILE_ALONE
+};
+
+/// After that loss, a retired node refers the process to a view from before a bootstrap.
+pub(crate) const REFERRED_DURING_CONNECT: Scenario = Scenario {
+    name: "an old referral during a connect",
+    joint: Some(Plan {
+        view_lease: 2,
+        ..STALE_FILE_ALONE.plan()
+    }),
+    horizon: 5,
+    sources: &[Source::ReferredAfterReading(ONE_NODE)],
+    claims: &[Claim::Exclusion],
+    coverage: &[Seen::Granted, Seen::Moved],
+    ..LOST_DURING_CONNECT
+};
+
+/// Instead of losing its data, the server loads a snapshot from before the epoch decreased.
+pub(crate) const SNAPSHOT_DURING_CONNECT: Scenario = Scenario {
+    name: "an earlier cluster during a connect",
+    loss: Some(Loss::EarlierCluster),
+    ..LOST_DURING_CONNECT
 };
 
 /// A retired server restarts with its data, and a coordinator still takes it for the only member.
@@ -185,6 +206,29 @@ pub(crate) const FORCED_WITHOUT_VIEW: Scenario = Scenario {
 };
 
 impl Explored {
+    /// Returns the goal and the servers of a [`Source::ReferredAfterReading`].
+    pub(crate) fn referred_goal(&self, world: &World, plan: Plan) -> Option<(Goal, Range<usize>)> {
+        let nonces = earlier_view_of(plan).nonces();
+        let referral = View::stable(1, plan.topology().named("earlier"), &nonces).unwrap();
+        let retired = NodeStatus {
+            serving: Some(referral.id()),
+            nonce: Some("unlisted".into()),
+            stamped: Some("run-1".into()),
+            incarnation: "run-1".into(),
+        };
+        let remembered = world
+            .decided
+            .last()
+            .filter(|_| !self.scenario.is(Mutant::ViewForgotten));
+        let view = latest_known(
+            Some(referral),
+            [&retired],
+            remembered.map(|it| View::clone(it)),
+        )?;
+        self.restart_goal(world, &view, span(0))
+            .filter(|_| world.are_empty(plan.homes()))
+    }
+
     /// Whether a process that lists the nodes of `plan` must wait for one that it cannot reach.
     pub(crate) fn awaits_configured_node(&self, world: &World, view: &View, plan: Plan) -> bool {
         let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
@@ -272,6 +316,8 @@ impl Explored {
 }
 
 each_holds! {
+    a_referral_during_a_connect_breaks_no_claim: REFERRED_DURING_CONNECT,
+    a_snapshot_during_a_connect_breaks_no_claim: SNAPSHOT_DURING_CONNECT,
     a_force_on_an_empty_node_breaks_no_claim: FORCED_WITHOUT_VIEW,
     a_loss_during_a_connect_breaks_no_claim: LOST_DURING_CONNECT,
     an_outdated_coordinator_breaks_no_claim: OUTDATED_COORDINATOR,

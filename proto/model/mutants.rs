@@ -37,12 +37,13 @@ use crate::losses::{
 };
 use crate::lowered_epochs::{
     EARLIER_SNAPSHOT, RESTARTED_AFTER_RAISE, RESUMED_WITH_FEWER_NODES, RESUMED_WITH_OTHER_PREFIX,
-    RESUMED_WITH_SHORTER_TTL, RESUMED_WITHOUT_WAIT,
+    RESUMED_WITH_SHORTER_TTL, RESUMED_WITHOUT_WAIT, SNAPSHOT_ON_FORMER_PRIMARY,
 };
 use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
 use crate::missed_changes::{
     FORCED_AFTER_MISSED_CHANGE, FORCED_WITHOUT_VIEW, LOST_DURING_CONNECT, MISSED_CHANGE,
-    OUTDATED_COORDINATOR, OUTDATED_QUARANTINE, OUTDATED_RIVAL, OUTDATED_SINGLE_NODE, REJOINING,
+    OUTDATED_COORDINATOR, OUTDATED_QUARANTINE, OUTDATED_RIVAL, OUTDATED_SINGLE_NODE,
+    REFERRED_DURING_CONNECT, REJOINING, SNAPSHOT_DURING_CONNECT,
 };
 use crate::pipelined::{PARTS, PARTS_VIEWS};
 use crate::restarts::RESTARTS;
@@ -262,6 +263,9 @@ each_is_caught! { Mutant;
     with_an_accepted_change_ignored: JoiningNodesIgnored in LOST_AFTER_CHANGE,
     with_a_stricter_view_overwritten: StricterViewOverwritten in RESUMED_WITHOUT_WAIT,
     with_an_accepted_epoch_forgotten: AcceptedEpochForgotten in RESTARTED_AFTER_RAISE,
+    with_a_referral_during_a_connect_preferred: ViewForgotten in REFERRED_DURING_CONNECT,
+    with_a_snapshot_during_a_connect_preferred: ViewForgotten in SNAPSHOT_DURING_CONNECT,
+    with_a_former_primarys_snapshot_preferred: ForeignViewIgnored in SNAPSHOT_ON_FORMER_PRIMARY,
     with_a_foreign_ttl_ignored: ForeignViewIgnored in RESUMED_WITH_SHORTER_TTL,
     with_foreign_members_ignored: ForeignViewIgnored in RESUMED_WITH_FEWER_NODES,
     with_a_foreign_prefix_ignored: ForeignViewIgnored in RESUMED_WITH_OTHER_PREFIX,

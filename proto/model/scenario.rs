@@ -110,10 +110,16 @@ pub(crate) enum Source {
     EarlierCluster,
     /// Like `EarlierCluster`, but that cluster had `on_data_loss = "continue"`.
     EarlierClusterWithoutWait,
+    /// A process that bootstraps the latest stored view. During its first attempt, a former primary has
+    /// a snapshot from before the cluster was recreated at a lower epoch.
+    MeetsFormerPrimary,
     /// A configuration file.
     File(Plan),
     /// Like `File`, but the process read the first view before the servers lost it.
     FileAfterReading(Plan),
+    /// Like `FileAfterReading`, but the file also lists a retired node, which serves a view with this
+    /// plan and an earlier cluster name.
+    ReferredAfterReading(Plan),
     /// A list of URLs.
     Urls(Plan),
     /// A list of the current URLs, through which the process has found an earlier view with this plan.

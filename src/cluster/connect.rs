@@ -58,6 +58,7 @@ pub(crate) async fn establish(
         let error = match round? {
             Round::Connected(view) => {
                 options.remembered = None;
+                options.member_views.clear();
                 config_check::compare(options, &view, &registry.seeds()).await?;
                 let handles = registry.members(&view)?;
                 config_check::report(options, &view, &registry.seeds());
@@ -110,7 +111,8 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     } else {
         snapshot.check()?.stored_view().await?
     };
-    let Some(known) = latest_known(found, is_served, options.remembered.clone()) else {
+    let statuses = snapshot.statuses.iter().flatten();
+    let Some(known) = latest_known(found, statuses, options.remembered.clone()) else {
         return match snapshot.complete().filter(|_| !is_served) {
             Some(statuses) => first_start(options, registry, statuses).await,
             None => Ok(Round::silent(&snapshot)),
@@ -136,6 +138,7 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
         {
             return Ok(Round::Adapted);
         }
+        options.remember_member_view(&known, &snapshot);
         return finish_force(options, &known, registry, &snapshot).await;
     }
     if is_served {
@@ -251,6 +254,7 @@ async fn join(
             config_check::compare(options, &known, &registry.seeds()).await?;
         }
         if !snapshot.can_vote(&known) {
+            options.remember_member_view(&known, snapshot);
             refuse_moved_members(&known, snapshot, seeds)?;
         }
         let others = NonMembers::new(

@@ -1,12 +1,15 @@
 //! The part of a router's configuration that controls connecting and bootstrapping.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::progress::Listener;
+use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::{Init, OnMismatch};
 use crate::proto::membership::bootstrap::Goal;
+use crate::proto::membership::identity::identify;
 use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
 
@@ -27,6 +30,8 @@ pub(crate) struct ConnectOptions {
     pub(crate) retired_seeds: usize,
     /// The latest view that an unfinished connect has read.
     pub(crate) remembered: Option<View>,
+    /// The latest view under each cluster name that an unfinished connect has found on a member.
+    pub(crate) member_views: BTreeMap<String, View>,
     /// Whether the connect gives every configured node the full timeout to reply.
     pub(crate) awaits_slow_seeds: bool,
     /// Whether the router connects for a `force`: it accepts a view that is only stored, and treats
@@ -53,6 +58,18 @@ impl ConnectOptions {
             goal.cover_missed_change(&self.topology);
         }
         goal
+    }
+
+    /// Remembers `view` for later bootstraps of this connect, if one of its `members` has kept its
+    /// identity. A view that only a retired node has may be long outdated (T11).
+    pub(crate) fn remember_member_view(&mut self, view: &View, members: &ClusterSnapshot<'_>) {
+        if members
+            .answers()
+            .any(|(_, it)| identify(view, it).is_some())
+        {
+            self.member_views
+                .insert(view.cluster().into(), view.clone());
+        }
     }
 
     /// Renames nodes: `names` are pairs of the configured name and the cluster's.

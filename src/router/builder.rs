@@ -229,6 +229,10 @@ impl RouterBuilder {
             listener,
             has_adopted_prefix: false,
             retired_seeds: 0,
+            member_views: remembered
+                .iter()
+                .map(|view| (view.cluster().into(), view.clone()))
+                .collect(),
             remembered,
             awaits_slow_seeds: false,
             is_for_force: config.force_on_data_loss.is_some(),

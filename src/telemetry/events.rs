@@ -186,7 +186,7 @@ pub(crate) fn kept_out(node: &str, wait: Duration) {
     notice::print_wait(
         wait,
         &Plain(format_args!(
-            "node {node} lost its data: it grants nothing for {:?}, until all earlier locks have expired",
+            "node {node} lost its data: it grants nothing for up to {:?}, until all earlier locks have expired",
             whole_millis(wait)
         )),
     );

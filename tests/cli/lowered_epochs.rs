@@ -8,8 +8,8 @@ use ringlock_test_support::RedisServer;
 
 use crate::membership::SHORT;
 use crate::paused_router::PausedRouter;
-use crate::snapshots::{change, save, succeed};
-use crate::testbed::Testbed;
+use crate::snapshots::{change, lose_stamp, save, succeed};
+use crate::testbed::{Testbed, until};
 
 const CONFLICT: &str = "node a has a view with other members";
 
@@ -62,7 +62,10 @@ fn the_view_of_a_retired_node_does_not_split_the_recreated_cluster() {
         assert!(run.code == 3 && run.stderr.contains(CONFLICT), "{run:?}");
     }
     let run = testbed.shell("ringlock --config old.toml status");
-    assert!(run.stdout.contains(CONFLICT), "{run:?}");
+    assert!(
+        run.stdout.contains(CONFLICT) && run.stdout.contains("wait for its max_ttl of"),
+        "{run:?}"
+    );
     succeed(&testbed, "ringlock exec k -- true");
 }
 
@@ -184,4 +187,22 @@ fn an_interrupted_bootstrap_keeps_the_lower_permit_limit_of_the_recreated_cluste
     testbed.configure(&testbed.urls()[..2], 1, SHORT);
     let view = PausedRouter::new(&testbed, Init::Wait).router.view();
     assert_eq!(view.topology().permits_of("jobs/"), Some(1));
+}
+
+#[test]
+fn a_connect_keeps_its_wait_when_the_server_loads_a_snapshot_of_the_earlier_cluster() {
+    let mut testbed = raised(1);
+    save(&testbed.servers[0]);
+    recreate(&testbed, &[0], "max_ttl = \"60s\"");
+    lose_stamp(&testbed.servers[0]);
+    testbed.configure(&testbed.urls()[..1], 1, SHORT);
+    let _init = testbed.begin(&["init"], "waiting until all earlier locks");
+    let server = &mut testbed.servers[0];
+    let current = record(server).unwrap().requirements;
+    server.restart();
+    let required = || record(server).unwrap().requirements;
+    until("the snapshot is quarantined", || {
+        required().epoch > current.epoch
+    });
+    assert!(required().wait >= current.wait);
 }

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::membership::SHORT;
 use crate::paused_router::PausedRouter;
-use crate::snapshots::{bootstrap_b, change, save, succeed};
+use crate::snapshots::{bootstrap_b, change, lose_stamp, save, succeed};
 use crate::testbed::{TOKEN, Testbed, until};
 
 pub(crate) const FORCE: &str = "ringlock force --i-promise-they-never-return";
@@ -385,4 +385,24 @@ fn status_names_a_drained_node_that_blocks_the_bootstrap() {
         .unwrap();
     let (human, _) = testbed.both(&["status"], 4);
     assert!(human.contains("but blocks the bootstrap"), "{human}");
+}
+
+#[test]
+fn a_drained_node_does_not_make_a_connect_forget_the_latest_view() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    succeed(&testbed, "ringlock drain b");
+    save(&testbed.servers[0]);
+    lose_stamp(&testbed.servers[0]);
+    succeed(&testbed, "ringlock readmit --wait");
+    change(&testbed, "max-ttl 3s");
+    lose_stamp(&testbed.servers[0]);
+    let init = testbed.begin(&["init"], "waiting until all earlier locks");
+    testbed.servers[0].restart();
+    let run = init.end();
+    assert_eq!(run.code, 0, "{run:?}");
+    let url = &testbed.urls()[0];
+    succeed(
+        &testbed,
+        &format!("ringlock exec --nodes {url} k --ttl 3s -- true"),
+    );
 }

@@ -51,6 +51,13 @@ fn states(status: &Value) -> Vec<&str> {
     nodes.map(|(_, state)| state).collect()
 }
 
+/// Makes the server look as if it had restarted with its data, without replacing its snapshot.
+pub(crate) fn lose_stamp(server: &RedisServer) {
+    redis::Cmd::hset("ringlock!m", "inc", "earlier")
+        .exec(&mut server.client())
+        .unwrap();
+}
+
 #[test]
 fn a_retired_server_leads_to_its_cluster_after_a_restart() {
     let mut testbed = Testbed::short(2, 1, 1);

@@ -170,15 +170,10 @@ impl Bootstrap {
             return;
         }
         self.merged = self.merged.merge(Requirements::from_view(&view));
-        (self.goal.known_view, self.has_later_view) = (Some(view), true);
-        // The next bootstrap must find the view on at least one server.
-        if self
-            .servers
-            .iter()
-            .all(|it| self.goal.keep_view_on.contains(&it.name))
-        {
-            self.goal.keep_view_on.remove(&self.servers[0].name);
-        }
+        let names = self.servers.iter().map(|it| it.name.clone());
+        self.goal
+            .replace_known_view(view, &names.collect::<Vec<_>>());
+        self.has_later_view = true;
         self.restart_wait();
     }
 

@@ -133,6 +133,7 @@ impl ForeignViews {
             return Some(Conflict::Members {
                 node: server.node.clone(),
                 members: server.view.members().cloned().collect(),
+                max_ttl: server.view.longest_ttl(),
             });
         }
         let (prefix, known) = server.key_prefix().zip(self.key_prefix.as_deref())?;
@@ -157,6 +158,8 @@ pub enum Conflict {
         node: String,
         /// The members of the view.
         members: Vec<Node>,
+        /// The longest lease that the view allows.
+        max_ttl: Duration,
     },
     /// Processes that adopted the known view's key prefix would not exclude those of this view.
     KeyPrefix {
@@ -173,15 +176,19 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let escaped = |text: &str| for_display(text.as_bytes(), usize::MAX);
         match self {
-            Self::Members { node, members } => {
+            Self::Members {
+                node,
+                members,
+                max_ttl,
+            } => {
                 let describe = |it: &Node| format!("{} ({})", it.name, it.address);
                 let members: Vec<_> = members.iter().map(describe).collect();
                 write!(
                     f,
                     "node {node} has a view with other members, which may still grant locks: {members}; if \
-                     those are the current nodes, restart this process with a configuration file that \
-                     lists exactly them; if that view is outdated, for example from an old snapshot, empty \
-                     the server of node {node}",
+                     those are the current nodes, use a configuration file that lists exactly them, and restart \
+                     any router that reports this; otherwise stop every client of that view, wait for its \
+                     max_ttl of {max_ttl:?}, and only then empty the server of node {node}",
                     node = escaped(node),
                     members = escaped(&members.join(", ")),
                 )
@@ -195,8 +202,8 @@ impl fmt::Display for Conflict {
                 write!(
                     f,
                     "the view on {nodes} has key_prefix \"{prefix}\", but another view has \"{known}\"; stop \
-                     every process that uses the outdated prefix; then empty {nodes} if that is \
-                     \"{prefix}\", and otherwise the other servers",
+                     every process that uses the outdated prefix, and wait until its leases have expired; then \
+                     empty {nodes} if that is \"{prefix}\", and otherwise the other servers",
                     nodes = nodes.join(", "),
                     prefix = escaped(prefix),
                     known = escaped(known)

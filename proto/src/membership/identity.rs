@@ -150,14 +150,20 @@ pub fn supersedes(current: &View, earlier: &View) -> bool {
     is_stopped_by(earlier, &current.members().cloned().collect::<Vec<_>>())
 }
 
+/// Returns true if one of the `statuses` is that of a member that serves `view`.
+pub(super) fn is_served_by_member<'s>(
+    view: &View,
+    statuses: impl IntoIterator<Item = &'s NodeStatus>,
+) -> bool {
+    statuses
+        .into_iter()
+        .any(|it| it.served() == Some(view.id()) && identify(view, it).is_some())
+}
+
 /// Returns the served `views` without those that only retired nodes still serve, and whose cluster
 /// has been recreated as one of the others. `statuses` are the replies of the servers.
 pub fn current_views<'v>(views: &'v [View], statuses: &[&NodeStatus]) -> Vec<&'v View> {
-    let has_member = |view: &View| {
-        statuses
-            .iter()
-            .any(|it| it.served() == Some(view.id()) && identify(view, it).is_some())
-    };
+    let has_member = |view: &View| is_served_by_member(view, statuses.iter().copied());
     let is_left_behind = |view: &View| {
         let is_successor = |it: &View| it.cluster() != view.cluster() && supersedes(it, view);
         !has_member(view) && views.iter().any(|it| has_member(it) && is_successor(it))

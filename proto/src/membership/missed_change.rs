@@ -6,7 +6,9 @@
 //! would create a second cluster.
 
 use crate::membership::cluster_name::origin;
-use crate::membership::identity::{identifies, is_listed, is_same_server, supersedes};
+use crate::membership::identity::{
+    identifies, is_listed, is_same_server, is_served_by_member, supersedes,
+};
 use crate::membership::recovery::{VoteOutlook, vote_outlook};
 use crate::membership::topology::Node;
 use crate::membership::view::View;
@@ -108,12 +110,16 @@ pub(crate) fn is_same_node(member: &Node, (name, address): (&str, &str)) -> bool
 }
 
 /// Chooses between the view `found` on the servers and the one `remembered` from an earlier read,
-/// which they may have lost since (T5). A view that `is_served` under another cluster name wins.
-pub fn latest_known(
+/// which they may have lost since (T5). A view with another cluster name wins despite a lower epoch only
+/// if the `statuses` show a member that serves it, because nothing updates a retired node's view.
+pub fn latest_known<'s>(
     found: Option<View>,
-    is_served: bool,
+    statuses: impl IntoIterator<Item = &'s NodeStatus>,
     remembered: Option<View>,
 ) -> Option<View> {
+    let is_served = found
+        .as_ref()
+        .is_some_and(|view| is_served_by_member(view, statuses));
     let cluster = found.as_ref().map(View::cluster);
     let remembered = remembered.filter(|it| !is_served || cluster == Some(it.cluster()));
     remembered

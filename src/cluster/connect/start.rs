@@ -100,6 +100,7 @@ async fn replace_stored_view(
         return Ok(Round::Changed);
     };
     goal.cover(&seeds.foreign_views(stored, None).await?, &[])?;
+    goal.cover_remembered(options.member_views.values());
     let round = start(options, goal, registry, statuses).await?;
     if let Round::Connected(view) = &round {
         config_check::report_override(stored, view);
@@ -160,6 +161,7 @@ pub(super) async fn join_by_restart(
     let mut goal = options.restart_goal(&known, may_be_snapshot);
     let context = RestartContext::read(&known, members, seeds).await?;
     goal.cover(&context.foreign, &[])?;
+    goal.cover_remembered(options.member_views.values());
     // URLs cannot say whether a node is durable.
     if options.on_mismatch.is_none()
         && waits_after_loss(&known)

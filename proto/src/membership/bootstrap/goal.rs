@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::membership::cluster_name::origin;
 use crate::membership::data_loss::OnDataLoss;
 use crate::membership::foreign_views::{Conflict, ForeignViews};
 use crate::membership::identity::has_left;
@@ -109,15 +110,30 @@ impl Goal {
         if let Some(known) = &self.known_view {
             self.keep_view_on.extend(foreign.must_keep(known));
         }
-        for view in foreign.views() {
-            for topology in view.next().into_iter().chain([view.topology()]) {
-                self.keep_waiting(topology);
-                self.limit_permits(topology);
-            }
-            self.foreign_views.push(view.clone());
-        }
-        self.requirements.wait = self.requirements.wait.max(foreign.wait());
+        foreign.views().for_each(|view| self.cover_view(view));
         Ok(())
+    }
+
+    /// Applies the epochs, times and permit limits of foreign `views` that the process has read
+    /// earlier, and that the servers may have lost since (T11).
+    pub fn cover_remembered<'v>(&mut self, views: impl IntoIterator<Item = &'v View>) {
+        for view in views {
+            if self.known_view.as_ref().map(View::cluster) != Some(view.cluster()) {
+                self.cover_view(view);
+            }
+        }
+    }
+
+    fn cover_view(&mut self, view: &View) {
+        for topology in view.next().into_iter().chain([view.topology()]) {
+            self.keep_waiting(topology);
+            self.limit_permits(topology);
+        }
+        self.requirements.wait = self
+            .requirements
+            .wait
+            .max(restart_wait(view, Duration::ZERO));
+        self.foreign_views.push(view.clone());
     }
 
     /// Makes a restart safe even if its view has missed a change to the `configured` nodes or permit
@@ -241,6 +257,19 @@ impl Goal {
             goal.keep_waiting(stricter);
         }
         goal
+    }
+
+    /// Makes `view`, which has a higher epoch, the view to store on the `servers` (T9). If it has
+    /// another origin, it may be an old snapshot. Only one server then stores it, so that the next
+    /// bootstrap finds both views (T11).
+    pub(super) fn replace_known_view(&mut self, view: View, servers: &[String]) {
+        let is_unrelated = |known: &View| origin(known.cluster()) != origin(view.cluster());
+        if self.known_view.as_ref().is_some_and(is_unrelated)
+            || servers.iter().all(|it| self.keep_view_on.contains(it))
+        {
+            self.keep_view_on = servers[1..].iter().cloned().collect();
+        }
+        self.known_view = Some(view);
     }
 
     /// Returns the requirements that a record may state without pointing to a later view. They count

@@ -17,7 +17,7 @@ use crate::output::{Exit, Failure, Output, span};
 const IF_RESTORED: &str = "if the remaining servers were empty or had old data, restart every router, because it may not find the new view; and apply again any change that they missed, instead of copying older settings into the configuration";
 
 /// Printed before a force that has only URLs (D12).
-const WITHOUT_FILE: &str = "warning: without a configuration file, force relies on the settings of the remaining servers; if they may have missed a change, such as a longer max_ttl, interrupt the command and repeat it with the current file";
+const WITHOUT_FILE: &str = "warning: without a configuration file, force relies on the settings of the remaining servers; if they may have missed a change, such as a longer max_ttl, run it with the current file instead";
 
 /// Dangerous: continue without permanently lost nodes when too few remain for a majority.
 ///
@@ -113,6 +113,9 @@ pub(crate) async fn run(
     config: Config,
     output: Output,
 ) -> Result<ExitCode, Failure> {
+    if config.has_only_seeds() {
+        output.note(WITHOUT_FILE);
+    }
     let cluster = Cluster::new(&config)?;
     let code = force(options, config, output).await?;
     if let Ok(snapshot) = cluster.snapshot().await {
@@ -135,9 +138,6 @@ async fn force(options: &Options, config: Config, output: Output) -> Result<Exit
         return Err(Failure::new(Exit::Usage, message).next(
             "destroy these nodes, or ensure that they are emptied before they start; then add --i-promise-they-never-return",
         ));
-    }
-    if config.has_only_seeds() {
-        output.note(WITHOUT_FILE);
     }
     if let Some(left) = options.left_without_view(&config).await? {
         output.note("no node has a stored view, so the cluster is recreated from the configuration; fencing tokens continue from the current time (see `ringlock raise-fences --help`)");

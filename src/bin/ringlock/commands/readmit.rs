@@ -144,7 +144,11 @@ async fn loses_majority(config: &Config) -> Option<View> {
         if let Ok(cluster) = Cluster::new(config)
             && let Ok(snapshot) = cluster.snapshot().await
         {
-            last_view = latest_known(snapshot.view.clone(), snapshot.view.is_some(), last_view);
+            let statuses = snapshot
+                .server_reports
+                .iter()
+                .filter_map(|it| snapshot.status(&it.name));
+            last_view = latest_known(snapshot.view.clone(), statuses, last_view);
             if needs_bootstrap(&snapshot) {
                 return last_view;
             }

@@ -118,7 +118,7 @@ const RULES: [Rule; 18] = [
         Codes(&["CLUSTERDOWN"]),
         NotReady,
         Ends,
-        "Redis Cluster does not serve the node's slot; unless cluster-require-full-coverage is no, one lost primary stops every slot",
+        "Redis Cluster does not serve the node's slot; all slots stop if half of the primaries are lost, or even one with cluster-require-full-coverage yes",
     ),
     rule(
         Codes(&["LOADING"]),
