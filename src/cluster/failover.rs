@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::clock::StallAwareTimeout;
+use crate::cluster::documents;
 use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::ClusterSnapshot;
@@ -70,7 +71,7 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
     let was_serving = send_all(requests).await.iter().any(has_changed)
         || before.newest().is_some()
         || before.silent().iter().any(is_full);
-    let stored = ClusterSnapshot::poll_all(&former).await.stored_view().await;
+    let view = latest_view(&before).await;
     let stopped = before
         .answers()
         .filter(|(_, status)| former_primary::was_stopped(status));
@@ -84,6 +85,16 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
     Stopped {
         was_serving,
         quarantined_for: quarantined_for.min(),
-        view: stored.ok().flatten(),
+        view,
     }
+}
+
+/// Returns the latest view on the `servers`. One that has rejected its quarantine still serves its
+/// view, and one that fails does not hide the views of the others.
+async fn latest_view(servers: &ClusterSnapshot<'_>) -> Option<View> {
+    let reads = servers
+        .answers()
+        .map(|server| documents::read(vec![server]));
+    let found = join_all(reads).await.into_iter().flatten().flatten();
+    found.map(|it| it.view).max_by_key(View::id)
 }

@@ -635,23 +635,49 @@ async fn stops_a_silent_old_primary(leader_dies: bool) {
     assert_eq!(first.remaining(), Duration::ZERO, "two hold it");
 }
 
-/// The replica has missed a raise, and the next process knows only what the servers know.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_epoch_of_the_old_primary_survives_the_promotion_of_a_lagging_replica() {
-    let watched = Watched::start(1);
-    let connect = || builder().node("a", watched.url()).connect();
-    let router = connect().await.unwrap();
+/// Raises the fences, and promotes a replica that has missed everything. Returns the raised fence.
+async fn raise_and_promote_an_empty_replica(watched: &Watched) -> Fence {
+    let router = builder().node("a", watched.url()).connect().await.unwrap();
     let first = router.acquire("job").await.unwrap().fence();
     let above = Fence::new(first.epoch() + 100, 1).unwrap();
     let rebalancer = router.rebalancer();
     let raised = rebalancer.raise_fences(above, RaiseLimit::OneYear, |_| {});
     raised.await.unwrap();
     router.shutdown().await;
-    fail_over_on_request(&watched);
+    fail_over_on_request(watched);
     redis::cmd("FLUSHALL")
         .exec(&mut admin(&watched.replica))
         .unwrap();
-    let next = connect().await.unwrap();
+    above
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_epoch_of_the_old_primary_survives_the_promotion_of_a_lagging_replica() {
+    let watched = Watched::start(1);
+    let above = raise_and_promote_an_empty_replica(&watched).await;
+    let next = builder().node("a", watched.url()).connect().await.unwrap();
+    assert!(granted(&next, "job").await.fence() > above);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_epoch_of_an_old_primary_that_rejects_writes_survives_too() {
+    let mut watched = Watched::start(1);
+    let above = raise_and_promote_an_empty_replica(&watched).await;
+    redis::cmd("CONFIG")
+        .arg(&["SET", "min-replicas-to-write", "1"])
+        .exec(&mut admin(&watched.primary))
+        .unwrap();
+    let next = tokio::spawn(
+        builder()
+            .node("a", watched.url())
+            .init(Init::Wait)
+            .connect(),
+    );
+    wait_until(TEST_TIMEOUT, "the bootstrap has begun", || {
+        exists(&watched.replica, "ringlock!m")
+    });
+    watched.primary.kill();
+    let next = next.await.unwrap().unwrap();
     assert!(granted(&next, "job").await.fence() > above);
 }
 
