@@ -18,7 +18,7 @@ use crate::proto::membership::identity::{current_views, identify, is_listed};
 use crate::proto::membership::missed_change::{
     continues_under_new_name, may_be_outdated, may_continue_on, may_have_joined, prefers_stored,
 };
-use crate::proto::membership::topology::TopologyError;
+use crate::proto::membership::topology::{Node, TopologyError};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{
     Answer, NodeError, NodeErrorKind, NodeStatus, Reply, Request, ViewId,
@@ -312,24 +312,30 @@ impl<'p> ClusterSnapshot<'p> {
     }
 
     /// Refuses servers of which some serve `served`, while others have stored the view of a
-    /// cluster that shares no server with it.
+    /// [rival](ServerView::rivals), or of a cluster that shares no server with it.
     pub(crate) async fn check_one_cluster(&self, served: &View) -> Result<(), Error> {
-        let Ok(Some(stored)) = self.stored_view().await else {
+        let Ok(stored) = self.stored_views().await else {
             return Ok(());
         };
-        let shares_server = (stored.members())
-            .any(|own| served.members().any(|other| own.address == other.address));
+        let is_separate = |view: &&View| {
+            let is_shared = |own: &Node| served.members().any(|other| own.address == other.address);
+            view.cluster() != served.cluster() && !view.members().any(is_shared)
+        };
         let member_of = |view: &View| {
             let is_member = |status: &NodeStatus| identify(view, status).is_some();
             let member = self.answers().find(|(_, status)| is_member(status));
             member.map(|(handle, _)| Arc::clone(&handle.name))
         };
-        match member_of(&stored).zip(member_of(served)) {
-            Some((first, second))
-                if stored.cluster() != served.cluster() && !shares_server && first != second =>
-            {
-                Err(Error::TwoClusters { first, second })
-            }
+        let newest = stored
+            .iter()
+            .map(|it| &it.view)
+            .max_by_key(|view| view.id());
+        let other = match stored.iter().find(|it| it.rivals(served)) {
+            Some(rival) => Some(Arc::from(&*rival.node)),
+            None => newest.filter(is_separate).and_then(member_of),
+        };
+        match other.zip(member_of(served)) {
+            Some((first, second)) if first != second => Err(Error::TwoClusters { first, second }),
             _ => Ok(()),
         }
     }

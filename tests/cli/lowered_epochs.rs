@@ -206,3 +206,27 @@ fn a_connect_keeps_its_wait_when_the_server_loads_a_snapshot_of_the_earlier_clus
     });
     assert!(required().wait >= current.wait);
 }
+
+#[test]
+fn a_split_is_reported_although_the_other_servers_have_restarted() {
+    let mut testbed = raised(3);
+    testbed.servers[1..].iter_mut().for_each(restart_with_data);
+    recreate(&testbed, &[0], SHORT);
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    for command in ["status", "doctor"] {
+        let (human, _) = testbed.both(&[command], 4);
+        assert!(
+            human.contains("Two clusters") && !human.contains("remove it"),
+            "{human}"
+        );
+    }
+    let run = testbed.shell("ringlock exec k -- true");
+    assert!(
+        run.code != 0 && run.stderr.contains("different clusters"),
+        "{run:?}"
+    );
+    let run = testbed.shell("ringlock locks");
+    assert!(run.stderr.contains("another cluster"), "{run:?}");
+    testbed.servers[0].flush();
+    succeed(&testbed, "ringlock readmit --wait && ringlock status");
+}

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::escape::for_display;
 use crate::membership::cluster_name::origin;
-use crate::membership::identity::{identify, is_stopped_by};
+use crate::membership::identity::{identify, is_stopped_by, supersedes};
 use crate::membership::loss_waits::restart_wait;
 use crate::membership::quarantine_record::QuarantineRecord;
 use crate::membership::shortfall::keeps_permit_limits;
@@ -48,6 +48,14 @@ impl ServerView {
     /// not join `own` (P10). It may only be sealed, or waiting for its readmission.
     pub fn belongs_elsewhere(&self, own: &View) -> bool {
         !self.is_referral() && origin(self.view.cluster()) != origin(own.cluster())
+    }
+
+    /// Returns true if the server is outside `served`, and a member of an unrelated cluster that has
+    /// at least half of its servers to itself. `served` may then have split from that cluster (D12).
+    pub fn rivals(&self, served: &View) -> bool {
+        served.index_of(&self.node).is_none()
+            && self.belongs_elsewhere(served)
+            && !supersedes(served, &self.view)
     }
 
     /// Returns true if the view has a lower permit limit or a stricter `on_data_loss` than `known`.

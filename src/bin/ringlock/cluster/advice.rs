@@ -1,7 +1,6 @@
 //! Ready-to-run commands that repair a cluster.
 
 use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::foreign_views::Conflict;
 use ringlock::proto::membership::identity::{follows_failovers, identifies, is_listed};
 use ringlock::proto::membership::missed_change::may_have_joined;
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
@@ -12,7 +11,7 @@ use ringlock::proto::quorum::majority;
 use ringlock::{Config, Init};
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Inspection, State, ViewState, conflict};
+use super::{ClusterSnapshot, Inspection, SPLIT_ADVICE, State, ViewState, conflict};
 use crate::init_policy;
 use crate::output::printable;
 
@@ -49,9 +48,9 @@ pub(crate) struct Advice {
     /// Whether a `force` has begun and not finished.
     #[serde(skip)]
     is_forcing: bool,
-    /// The conflict between views that must be resolved before any command can succeed.
+    /// How to resolve a conflict between views, which must come before any other step.
     #[serde(skip)]
-    conflict: Option<Conflict>,
+    conflict: Option<String>,
 }
 
 impl Advice {
@@ -63,7 +62,7 @@ impl Advice {
     /// Returns one line per step.
     pub(crate) fn lines(&self) -> Vec<String> {
         if let Some(conflict) = &self.conflict {
-            return vec![format!("next: resolve the conflicting views: {conflict}")];
+            return vec![format!("next: {conflict}")];
         }
         let steps = self.next.iter().zip(&self.effects);
         let steps = steps.map(|(command, effect)| format!("next: `{command}` {effect}"));
@@ -134,7 +133,9 @@ impl ClusterSnapshot<'_> {
         let known = self.view.as_ref().or(stored.as_ref());
         advice.conflict = known
             .filter(|view| !self.can_vote(view))
-            .and_then(|view| conflict::find(view, config, &self.server_reports));
+            .and_then(|view| conflict::find(view, config, &self.server_reports))
+            .map(|conflict| format!("resolve the conflicting views: {conflict}"))
+            .or_else(|| self.member_of_other_cluster().map(|_| SPLIT_ADVICE.into()));
         if advice.conflict.is_some() {
             return advice;
         }

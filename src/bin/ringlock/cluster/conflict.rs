@@ -1,12 +1,53 @@
-//! Finds views on the servers that keep a cluster from being bootstrapped (T11).
+//! Finds views on the servers that belong to a second cluster (D12), or that prevent a bootstrap (T11).
 
-use ringlock::Config;
+use ringlock::proto::membership::cluster_name::origin;
 use ringlock::proto::membership::foreign_views::{Conflict, ForeignViews, ServerView};
-use ringlock::proto::membership::identity::stored_view;
+use ringlock::proto::membership::identity::{identify, stored_view};
 use ringlock::proto::membership::topology::Node;
 use ringlock::proto::membership::view::View;
+use ringlock::{Config, ViewId};
 
-use super::ServerReport;
+use super::{ClusterSnapshot, Inspection, ServerReport};
+
+/// Replaces other advice in a split brain, because the view that is shown may be the accidental one.
+pub(crate) const SPLIT_ADVICE: &str = "the servers belong to more than one cluster: before you change any server or file, follow \"Two clusters\" in the guide's chapter on changing the nodes";
+
+impl ClusterSnapshot<'_> {
+    /// Returns the first server that is a member of another cluster.
+    pub(crate) fn member_of_other_cluster(&self) -> Option<&ServerReport<'_>> {
+        self.server_reports
+            .iter()
+            .find(|it| view_of_other_cluster(self, it).is_some())
+    }
+}
+
+/// Returns the server's view if the server is a member of another cluster.
+///
+/// A view that is only stored does not count on a member, which may have loaded an old snapshot. A
+/// predecessor of this cluster counts only if it may still grant locks: at least half of its members
+/// are not known to serve this one.
+pub(super) fn view_of_other_cluster(
+    snapshot: &ClusterSnapshot<'_>,
+    report: &ServerReport<'_>,
+) -> Option<ViewId> {
+    let (view, server) = (snapshot.view.as_ref()?, server_view(report)?);
+    let own = &server.view;
+    if server.status.served().is_none() {
+        return (!snapshot.is_member(&report.name) && server.belongs_elsewhere(view))
+            .then(|| own.id());
+    }
+    let identity = identify(own, &server.status)?;
+    let has_moved = |node| {
+        identity != node
+            && snapshot.server_reports.iter().any(|it| {
+                let serving = it.seen.as_ref().ok().and_then(Inspection::serving);
+                it.node.server.address() == own.member(node).address && serving == Some(view.id())
+            })
+    };
+    let is_replaced =
+        origin(own.cluster()) == origin(view.cluster()) && own.has_majority(has_moved);
+    (own.cluster() != view.cluster() && !is_replaced).then(|| own.id())
+}
 
 /// Returns the conflict that remains even if a bootstrap stops the members of `known` and the
 /// configured nodes.

@@ -5,16 +5,14 @@ use std::time::Duration;
 use console::style;
 use ringlock::node::redis::inspect::EVICTION_CHOICES;
 use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::cluster_name::origin;
-use ringlock::proto::membership::identity::{
-    follows_failovers, identifies, identify, names_redis_cluster, stored_view,
-};
+use ringlock::proto::membership::identity::{follows_failovers, identifies, names_redis_cluster};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::evictions::has_evicted_since_stamp;
 use ringlock::proto::node::message::NodeState;
-use ringlock::{NodeError, NodeErrorKind};
+use ringlock::{NodeError, NodeErrorKind, ViewId};
 use serde::Serialize;
 
+use super::conflict::view_of_other_cluster;
 use super::{ClusterSnapshot, Inspection, Node, ServerReport};
 use crate::output::{HOW_TO_EMPTY, printable, span};
 
@@ -89,32 +87,6 @@ impl State {
 }
 
 impl ClusterSnapshot<'_> {
-    /// Returns true if the server is a member of another cluster. A predecessor of this cluster
-    /// counts only if it may still grant locks: at least half of its members are not known to serve
-    /// this one.
-    pub(crate) fn is_in_other_cluster(&self, seen: &Inspection<'_>) -> bool {
-        let own = seen.serving().and(seen.document.as_deref());
-        let Some((own, view)) = own
-            .and_then(|it| stored_view(it).ok())
-            .zip(self.view.as_ref())
-        else {
-            return false;
-        };
-        let identity = identify(&own, &seen.status);
-        let has_moved = |node| {
-            let mut reports = self.server_reports.iter();
-            identity != Some(node)
-                && reports.any(|it| {
-                    let serving = it.seen.as_ref().ok().and_then(Inspection::serving);
-                    it.node.server.address() == own.member(node).address
-                        && serving == Some(view.id())
-                })
-        };
-        own.cluster() != view.cluster()
-            && identity.is_some()
-            && !(origin(own.cluster()) == origin(view.cluster()) && own.has_majority(has_moved))
-    }
-
     /// Returns each node's state and optional explanation, in the order of the server reports.
     pub(crate) fn states(&self) -> Vec<(State, Option<String>)> {
         let possible_members = self
@@ -241,6 +213,9 @@ fn state(
         );
         return (State::Foreign, Some(reason));
     }
+    if let Some(view) = view_of_other_cluster(snapshot, report) {
+        return (State::Foreign, Some(in_other_cluster(view)));
+    }
     let (name, newest) = (&*report.name, snapshot.view.as_ref());
     let known = newest.map(View::id);
     let listed = newest.and_then(|view| Some(view.nonce(view.index_of(name)?)));
@@ -250,14 +225,11 @@ fn state(
             State::Retired,
             format!("it was removed from the cluster and has recorded its removal: {}; remove it from the configuration", shutdown_advice(&report.node.server.address())),
         ),
-        NodeState::Serving(view) if snapshot.is_in_other_cluster(seen) => (
-            State::Foreign,
-            format!("it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here may be the wrong one: find out which cluster is the real one, and stop all clients of the other and wait for its max_ttl before you empty its servers ({HOW_TO_EMPTY})"),
-        ),
         NodeState::Serving(view) if is_out => (
             State::Retired,
             format!("it is not a member of the cluster, and serves view {view}: empty it before any other use ({HOW_TO_EMPTY})"),
         ),
+        _ if is_out && snapshot.member_of_other_cluster().is_some() => (State::Retired, "it is not in this view, but may belong to another cluster".into()),
         _ if is_out => (
             State::Retired,
             "it is not a member of the cluster: remove it from the configuration, or add it with `ringlock plan add`".into(),
@@ -301,6 +273,12 @@ pub(crate) fn shutdown_advice(address: &str) -> &'static str {
     } else {
         "it can be shut down once no configuration lists it"
     }
+}
+
+fn in_other_cluster(view: ViewId) -> String {
+    format!(
+        "it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here may be the wrong one: find out which cluster is the real one, and stop all clients of the other and wait for its max_ttl before you empty its servers ({HOW_TO_EMPTY})"
+    )
 }
 
 fn absent(seen: &Inspection<'_>, node: &Node) -> String {

@@ -174,12 +174,7 @@ fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<Init
     let Some(view) = working_view(snapshot) else {
         return Ok(None);
     };
-    let mut reports = snapshot.server_reports.iter();
-    if let Some(report) = reports.find(|it| {
-        it.seen
-            .as_ref()
-            .is_ok_and(|seen| snapshot.is_in_other_cluster(seen))
-    }) {
+    if let Some(report) = snapshot.member_of_other_cluster() {
         let message = format!(
             "view {} is active, but node {} is a member of another cluster, so a key can have two holders",
             view.id(),

@@ -115,6 +115,7 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
+    warn_of_other_cluster(&snapshot, output);
     snapshot.remove_retired();
     warn_of_lost_entries(&snapshot, output);
     let (keys, mut incomplete, mut skipped) = match &options.key {
@@ -177,6 +178,16 @@ fn names(locks: &Locks) -> Vec<&[u8]> {
     let mut names: Vec<&[u8]> = locks.locks.iter().map(|lock| lock.key.as_bytes()).collect();
     names.dedup();
     names
+}
+
+/// Warns that the command may overlook locks in a split brain.
+pub(crate) fn warn_of_other_cluster(snapshot: &ClusterSnapshot<'_>, output: Output) {
+    if let Some(report) = snapshot.member_of_other_cluster() {
+        output.note(&format!(
+            "warning: node {} is a member of another cluster, whose locks this command may miss: see `ringlock status`",
+            printable(report.name.as_bytes())
+        ));
+    }
 }
 
 /// The advice for a key that holds data other than a lock.

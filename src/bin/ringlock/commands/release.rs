@@ -115,6 +115,7 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
+    locks::warn_of_other_cluster(&snapshot, output);
     snapshot.remove_retired();
     locks::warn_of_lost_entries(&snapshot, output);
     let mut found = snapshot.find(std::slice::from_ref(&key)).await;

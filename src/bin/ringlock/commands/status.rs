@@ -12,8 +12,8 @@ use serde::Serialize;
 
 use self::outage::{Availability, Outage};
 use crate::cluster::{
-    Advice, Cluster, ClusterSnapshot, DATA_LOSS_WARNING, Inspection, State, ViewState,
-    epoch_ahead_text, format_address, key_prefix,
+    Advice, Cluster, ClusterSnapshot, DATA_LOSS_WARNING, Inspection, SPLIT_ADVICE, State,
+    ViewState, epoch_ahead_text, format_address, key_prefix,
 };
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
@@ -167,7 +167,10 @@ pub(crate) async fn run(
     let unconfigured = snapshot.unconfigured();
     let shortfall = snapshot.shortfall(config).map(|shortfall| ShortfallReport {
         lacks: shortfall.to_string(),
-        remedy: shortfall.remedy(),
+        remedy: match snapshot.member_of_other_cluster() {
+            Some(_) => SPLIT_ADVICE.into(),
+            None => shortfall.remedy(),
+        },
     });
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());

@@ -8,7 +8,9 @@ use ringlock::{Config, NodeErrorKind};
 
 use crate::checklist::Report;
 use crate::cluster::key_prefix::CONFLICT_REMEDY;
-use crate::cluster::{ClusterSnapshot, Inspection, ServerReport, epoch_ahead_text, format_address};
+use crate::cluster::{
+    ClusterSnapshot, Inspection, SPLIT_ADVICE, ServerReport, epoch_ahead_text, format_address,
+};
 
 /// The setting that stops a whole Redis Cluster when any slot is unavailable.
 const FULL_COVERAGE: &str = "cluster-require-full-coverage";
@@ -320,7 +322,9 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
     differences.sort_by_key(Vec::len);
     let differences = &differences[0];
     for difference in differences {
-        let remedy = if difference.starts_with("router.key_prefix") {
+        let remedy = if snapshot.member_of_other_cluster().is_some() {
+            SPLIT_ADVICE
+        } else if difference.starts_with("router.key_prefix") {
             CONFLICT_REMEDY
         } else {
             "give all routers the same configuration, or change the cluster's settings with `ringlock plan`"

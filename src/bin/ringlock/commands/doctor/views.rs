@@ -4,7 +4,7 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Config, Init};
 
 use crate::checklist::Report;
-use crate::cluster::{ClusterSnapshot, ServerReport, State, ViewState};
+use crate::cluster::{ClusterSnapshot, SPLIT_ADVICE, ServerReport, State, ViewState};
 use crate::output::HOW_TO_EMPTY;
 
 /// Checks whether all servers serve one view.
@@ -13,6 +13,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
         return without_view(config, snapshot, report);
     };
     let remedy = remedy(config, snapshot);
+    let is_split = snapshot.member_of_other_cluster().is_some();
     if view.next().is_some() {
         let detail = format!("a change has been in progress since epoch {}", view.since());
         report.warn("view", None, detail, remedy.clone());
@@ -31,12 +32,13 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
                 let remedy = match snapshot.address_in_view(server_report) {
                     Some(address) => format!("set the node's url to {address}, or to another address of that server; if that server is gone, replace the node under a new name with `ringlock plan replace`"),
                     None if server_report.second_address_of(snapshot).is_some() => "if the node has moved, keep its old address closed until `ringlock plan move` has been applied".into(),
-                    None if !snapshot.is_member(&server_report.name) => "see \"Two clusters\" in the guide's chapter on changing the nodes".into(),
+                    None if is_split => SPLIT_ADVICE.into(),
                     None if state == State::Foreign => format!("point the node's url at its current server; if no other cluster uses this server, empty it ({HOW_TO_EMPTY}), and a running router readmits it"),
                     None => remedy.clone(),
                 };
                 report.fail("view", name, reason, remedy);
             }
+            State::Retired if is_split => report.warn("view", name, reason, SPLIT_ADVICE),
             State::Retired => report.warn("view", name, reason, "remove it from the configuration"),
             // Another check has reported it.
             State::Refusing | State::Unreachable | State::Denied | State::Unsuitable => {}
