@@ -40,6 +40,10 @@ const TAKEOVER_DELAY: Duration = Duration::from_millis(500);
 /// How long a server may take to report the age of its data.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long to keep offering a former primary's view to a server that rejects writes. Sentinel usually
+/// demotes the former primary within 25 s.
+const LATER_VIEW_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// How a bootstrap ended.
 pub(crate) enum Outcome {
     /// The servers were sent this view, and enough of them have adopted it.
@@ -78,7 +82,7 @@ pub(crate) async fn run(
     // server's history.
     bootstrap.observe(now, now, clock::wall(), first_reports);
     check_for_failover(&mut bootstrap, servers, Stop::All).await;
-    let mut is_failover_checked = false;
+    let (mut is_failover_checked, mut retry_until) = (false, None);
     loop {
         let step = bootstrap.next(fresh_nonce)?;
         is_failover_checked &= matches!(step, Step::Observe | Step::Adopt(_));
@@ -86,7 +90,8 @@ pub(crate) async fn run(
             Step::Observe => None,
             Step::Wait(until) => Some(until),
             Step::Send(index, request) => {
-                if let Err(cause) = send(&mut bootstrap, servers, index, &request).await {
+                let sent = send(&mut bootstrap, servers, index, &request, &mut retry_until).await;
+                if let Err(cause) = sent {
                     return Ok(Outcome::Refused(cause));
                 }
                 continue;
@@ -139,15 +144,28 @@ pub(crate) async fn run(
     }
 }
 
-/// Carries out a [`Step::Send`].
+/// Carries out a [`Step::Send`]. `retry_until` is set when a server first rejects a later view.
 async fn send(
     bootstrap: &mut Bootstrap,
     servers: &[NodeHandle],
     index: usize,
     request: &Request,
+    retry_until: &mut Option<Instant>,
 ) -> Result<(), NodeCause> {
     let deadline = clock::now() + STEP_TIMEOUT;
     let reply = node::call(&*servers[index].node, request.clone(), deadline).await;
+    let now = clock::now();
+    // T9: a promoted server may reject writes until the former primary is its replica. By then, only
+    // this process has the later view. The next step rebuilds the request, because the wait may restart.
+    if bootstrap.has_later_view()
+        && reply
+            .as_ref()
+            .is_err_and(|error| error.kind() == NodeErrorKind::NotReady)
+        && now < *retry_until.get_or_insert(now + LATER_VIEW_TIMEOUT)
+    {
+        watch_for_failover(bootstrap, servers, now + POLL_INTERVAL).await;
+        return Ok(());
+    }
     let reply = reply.map_err(|error| NodeCause::failed(&servers[index].name, error))?;
     bootstrap.on_reply(clock::now(), index, request, &reply);
     if !matches!(reply, Reply::Done | Reply::Promised(_)) {

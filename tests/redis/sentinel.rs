@@ -663,10 +663,7 @@ async fn the_epoch_of_the_old_primary_survives_the_promotion_of_a_lagging_replic
 async fn the_epoch_of_an_old_primary_that_rejects_writes_survives_too() {
     let mut watched = Watched::start(1);
     let above = raise_and_promote_an_empty_replica(&watched).await;
-    redis::cmd("CONFIG")
-        .arg(&["SET", "min-replicas-to-write", "1"])
-        .exec(&mut admin(&watched.primary))
-        .unwrap();
+    require_replicas(&watched.primary, "1");
     let next = tokio::spawn(
         builder()
             .node("a", watched.url())
@@ -679,6 +676,41 @@ async fn the_epoch_of_an_old_primary_that_rejects_writes_survives_too() {
     watched.primary.kill();
     let next = next.await.unwrap().unwrap();
     assert!(granted(&next, "job").await.fence() > above);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_epoch_of_the_old_primary_is_kept_until_the_new_one_accepts_writes() {
+    let mut watched = Watched::start(1);
+    let above = raise_and_promote_an_empty_replica(&watched).await;
+    require_replicas(&watched.primary, "1");
+    require_replicas(&watched.replica, "1");
+    let next = tokio::spawn(
+        builder()
+            .node("a", watched.url())
+            .init(Init::Wait)
+            .connect(),
+    );
+    let await_rejections = |server: &RedisServer| {
+        for _ in 0..2 {
+            let before = fact(server, "errorstat_NOREPLICAS");
+            wait_until(TEST_TIMEOUT, "a write is rejected", || {
+                fact(server, "errorstat_NOREPLICAS") != before
+            });
+        }
+    };
+    await_rejections(&watched.replica);
+    watched.primary.kill();
+    await_rejections(&watched.replica);
+    require_replicas(&watched.replica, "0");
+    let next = next.await.unwrap().unwrap();
+    assert!(granted(&next, "job").await.fence() > above);
+}
+
+fn require_replicas(server: &RedisServer, count: &str) {
+    redis::cmd("CONFIG")
+        .arg(&["SET", "min-replicas-to-write", count])
+        .exec(&mut admin(server))
+        .unwrap();
 }
 
 /// The connection of the bootstrapping router stays with the old primary.
@@ -721,10 +753,7 @@ async fn a_silent_sentinel_does_not_slow_the_search_for_old_primaries() {
 #[test]
 fn doctor_compares_the_replica_lag_with_the_failover_delay() {
     let watched = Watched::start(1);
-    redis::cmd("CONFIG")
-        .arg(&["SET", "min-replicas-to-write", "1"])
-        .exec(&mut admin(&watched.primary))
-        .unwrap();
+    require_replicas(&watched.primary, "1");
     for (delay, expected) in [
         ("5000", "is 10 s, but down-after-milliseconds is 5000 ms"),
         ("30000", "a primary that is cut off stops writing"),

@@ -177,6 +177,11 @@ impl Bootstrap {
         self.restart_wait();
     }
 
+    /// Returns true if the bootstrap has [learned](Self::learn) a view that it must store before it ends.
+    pub fn has_later_view(&self) -> bool {
+        self.has_later_view
+    }
+
     /// Returns true if the next observation must include each server's [`History`].
     pub fn needs_history(&self) -> bool {
         self.servers.iter().any(Server::needs_history)
