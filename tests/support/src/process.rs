@@ -203,6 +203,15 @@ pub fn free_port(host: &str) -> u16 {
     reserve(host, 0).expect("a free port")
 }
 
+/// A port that is free, and reserved, on both loopback addresses.
+pub(crate) fn free_dual_stack_port() -> u16 {
+    loop {
+        if let Some(port) = reserve("127.0.0.1", free_port("::1")) {
+            return port;
+        }
+    }
+}
+
 /// A free port for a cluster node, and the one 10,000 above it: Redis 6.2 has its bus there.
 pub(crate) fn free_cluster_ports(host: &str) -> (u16, u16) {
     loop {

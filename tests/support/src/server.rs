@@ -8,7 +8,7 @@ use redis::{Connection, FromRedisValue, RedisResult, Value, cmd};
 use tempfile::TempDir;
 
 use crate::edition::Edition;
-use crate::process::{ServerProcess, free_cluster_ports, free_port};
+use crate::process::{ServerProcess, free_cluster_ports, free_dual_stack_port, free_port};
 use crate::users::{
     DEFAULT_PASSWORD, RESTRICTED_PASSWORD, is_least, least_user, queue_rights, retention_rights,
 };
@@ -67,9 +67,13 @@ impl RedisServer {
         Self::start_on(edition, "127.0.0.1", "--port", arguments)
     }
 
-    /// Like [`Self::start_on_tcp`], on the IPv6 loopback address.
+    /// Like [`Self::start_on_tcp`], on the IPv6 loopback address. Nothing listens on the same IPv4 port.
     pub fn start_on_ipv6(arguments: &[&str]) -> (Self, u16) {
-        Self::start_on(Edition::System, "::1", "--port", arguments)
+        let port = free_dual_stack_port();
+        (
+            Self::start_at(Edition::System, ("::1", port), "--port", arguments),
+            port,
+        )
     }
 
     /// Like [`Self::start_on_tcp`], with a TLS port.
