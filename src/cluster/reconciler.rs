@@ -421,11 +421,10 @@ impl Reconciler {
         };
         let is_bootstrapping = matches!(why, Some(KeptOut::StartsAnew { .. }));
         let due = self.bootstrap.wait_deadline();
-        let foreign_member = observations::foreign_member(&view_nodes.view, snapshot);
         view_nodes.set_outlook(why.map(|why| Outlook {
             why,
             due,
-            foreign_member,
+            foreign_member: observations::foreign_member(&view_nodes.view, snapshot),
         }));
         is_bootstrapping
     }

@@ -17,7 +17,7 @@ use crate::membership::loss_waits::restart_wait;
 use crate::membership::quarantine_record::QuarantineRecord;
 use crate::membership::shortfall::keeps_permit_limits;
 use crate::membership::topology::{Node, Topology};
-use crate::membership::view::View;
+use crate::membership::view::{View, topologies};
 use crate::node::message::NodeStatus;
 
 /// The view that a server serves or has stored.
@@ -75,10 +75,6 @@ impl ServerView {
             && !self.view.members().all(|it| is_named(&it.name));
         is_in_use || !is_stopped_by(&self.view, stopped)
     }
-}
-
-fn topologies(view: &View) -> impl Iterator<Item = &Topology> {
-    view.next().into_iter().chain([view.topology()])
 }
 
 /// The views that may have replaced a known view, whatever their epochs.

@@ -483,6 +483,11 @@ impl Next {
     }
 }
 
+/// Returns the next topology of a joint `view`, and then the current one.
+pub fn topologies(view: &View) -> impl Iterator<Item = &Topology> {
+    view.next().into_iter().chain([view.topology()])
+}
+
 /// Inserts `node` into `nodes` and returns its index. A node that is in both topologies gets the
 /// address from the new one.
 fn voter(nodes: &mut Vec<Node>, node: &Node) -> NodeIndex {

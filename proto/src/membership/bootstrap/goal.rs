@@ -12,7 +12,7 @@ use crate::membership::missed_change::is_same_node;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements};
 use crate::membership::shortfall::{Shortfall, keeps_permit_limits};
 use crate::membership::topology::{Node, PermitLimit, Topology};
-use crate::membership::view::View;
+use crate::membership::view::{View, topologies};
 use crate::node::message::NodeStatus;
 
 /// What a process wants to start, and what it knows about earlier locks.
@@ -125,7 +125,7 @@ impl Goal {
     }
 
     fn cover_view(&mut self, view: &View) {
-        for topology in view.next().into_iter().chain([view.topology()]) {
+        for topology in topologies(view) {
             self.keep_waiting(topology);
             self.limit_permits(topology);
         }
@@ -224,10 +224,8 @@ impl Goal {
         self.requirements.wait = self.requirements.wait.max(wait);
         self.keep_waiting(configured);
         // Limits that the operator changes with the force stay as given.
-        let is_unchanged = |view: &View| {
-            let mut topologies = view.next().into_iter().chain([view.topology()]);
-            topologies.any(|it| it.permits == self.topology.permits)
-        };
+        let is_unchanged =
+            |view: &View| topologies(view).any(|it| it.permits == self.topology.permits);
         if self.known_view.as_ref().is_some_and(is_unchanged) {
             self.limit_permits(configured);
         }

@@ -30,7 +30,12 @@ pub(super) fn view_of_other_cluster(
     snapshot: &ClusterSnapshot<'_>,
     report: &ServerReport<'_>,
 ) -> Option<ViewId> {
-    let (view, server) = (snapshot.view.as_ref()?, server_view(report)?);
+    let view = snapshot.view.as_ref()?;
+    // Reading a document builds its ring, which a healthy cluster should not pay for on every node.
+    if report.seen.as_ref().ok()?.status.served() == Some(view.id()) {
+        return None;
+    }
+    let server = server_view(report)?;
     let own = &server.view;
     if server.status.served().is_none() {
         return (!snapshot.is_member(&report.name) && server.belongs_elsewhere(view))

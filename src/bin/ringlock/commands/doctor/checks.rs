@@ -321,8 +321,9 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
     let mut differences: Vec<_> = differences.map(|one| config.differences(one)).collect();
     differences.sort_by_key(Vec::len);
     let differences = &differences[0];
+    let is_split = snapshot.member_of_other_cluster().is_some();
     for difference in differences {
-        let remedy = if snapshot.member_of_other_cluster().is_some() {
+        let remedy = if is_split {
             SPLIT_ADVICE
         } else if difference.starts_with("router.key_prefix") {
             CONFLICT_REMEDY

@@ -11,6 +11,7 @@ use std::time::Duration;
 use ringlock::node::redis::inspect::Server;
 use ringlock::proto::membership::identity::{names_redis_cluster, names_sentinels};
 use ringlock::proto::membership::loss_waits::waits_after_loss;
+use ringlock::proto::membership::view::topologies;
 
 use super::data_loss;
 use crate::checklist::Report;
@@ -121,8 +122,7 @@ fn most_exposed_topology(
             .map(|it| it.name.clone())
             .collect();
     };
-    let topologies = view.next().into_iter().chain([view.topology()]);
-    let names = topologies.map(|it| it.nodes.iter().map(|node| node.name.clone()).collect());
+    let names = topologies(view).map(|it| it.nodes.iter().map(|node| node.name.clone()).collect());
     let risk = |names: &Vec<String>| {
         let count = replicated.iter().filter(|it| names.contains(it)).count();
         let is_exposed = unprotected.iter().any(|(name, _)| names.contains(name));
