@@ -12,6 +12,7 @@ use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeState, NodeStatus, Reply, Request};
 
+use crate::bootstrap::latest_document;
 use crate::cluster::{Plan, home_of, key, member};
 use crate::cow::Shared;
 use crate::faults;
@@ -391,6 +392,11 @@ impl Explored {
             && let Reply::PriorState(prior) = faults::ask(table, at(tick), &Request::PriorState)
         {
             bootstrap.on_former_primary(starter_clock(tick), prior.quarantined_for.unwrap());
+        }
+        if !self.scenario.is(Mutant::FormerPrimaryViewIgnored)
+            && let Some(view) = latest_document([&**table].into_iter())
+        {
+            bootstrap.learn(view);
         }
     }
 

@@ -85,6 +85,15 @@ pub(crate) fn would_adopt(
     is_older && (is_listed || scenario.is(Mutant::NonceUnchecked))
 }
 
+/// Returns the first server after it has started from a copy of its data that has `view` and no locks.
+pub(crate) fn restored(view: &View) -> Shared<LockTable> {
+    let mut table = LockTable::new("run-0");
+    quarantine(&mut table, at(0), view.nonce(member(view, 0).unwrap()));
+    adopt(&mut table, view, 0);
+    table.restart("run-2");
+    Shared::new(table)
+}
+
 pub(crate) const RETIRED_NONCE: &str = "nonce-retired";
 
 /// A member of the first views, whose counter other keys have raised.

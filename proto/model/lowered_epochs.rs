@@ -9,14 +9,13 @@ use ringlock_proto::membership::data_loss::OnDataLoss;
 use ringlock_proto::membership::foreign_views::{ForeignViews, ServerView};
 use ringlock_proto::membership::missed_change::prefers_stored;
 use ringlock_proto::membership::view::View;
-use ringlock_proto::node::lock_table::LockTable;
 
 use crate::bootstrap::latest_document;
 use crate::cluster::{Plan, home_of, name};
 use crate::deployments::{ONE_NODE, ONE_URL_ALONE, STALE_FILE_ALONE};
 use crate::faults;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Aim, Loss, Mutant, Scenario, Source, at};
+use crate::scenario::{Aim, Loss, Mutant, Scenario, Source};
 use crate::scenarios::each_holds;
 use crate::world::{Explored, World};
 
@@ -119,15 +118,6 @@ pub(crate) fn earlier_view(source: Source) -> View {
     let nonces = plan.nonces(&plan, |_| EARLIER_NONCE.into());
     let topology = plan.topology().named("earlier").with_key_prefix("earlier:");
     View::stable(40, topology, &nonces).unwrap()
-}
-
-/// Returns the first server after it has loaded a snapshot of the cluster that was lost.
-pub(crate) fn earlier_snapshot() -> LockTable {
-    let mut table = LockTable::new("run-0");
-    faults::quarantine(&mut table, at(0), EARLIER_NONCE);
-    faults::adopt(&mut table, &earlier_view(Source::EarlierCluster), 0);
-    table.restart("run-2");
-    table
 }
 
 impl Explored {

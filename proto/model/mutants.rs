@@ -41,8 +41,8 @@ use crate::lowered_epochs::{
 };
 use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
 use crate::missed_changes::{
-    FORCED_AFTER_MISSED_CHANGE, FORCED_WITHOUT_VIEW, LOST_DURING_CONNECT, MISSED_CHANGE,
-    OUTDATED_COORDINATOR, OUTDATED_QUARANTINE, OUTDATED_RIVAL, OUTDATED_SINGLE_NODE,
+    FORCED_AFTER_MISSED_CHANGE, FORCED_WITHOUT_VIEW, LAGGING_REPLICA, LOST_DURING_CONNECT,
+    MISSED_CHANGE, OUTDATED_COORDINATOR, OUTDATED_QUARANTINE, OUTDATED_RIVAL, OUTDATED_SINGLE_NODE,
     REFERRED_DURING_CONNECT, REJOINING, SNAPSHOT_DURING_CONNECT,
 };
 use crate::pipelined::{PARTS, PARTS_VIEWS};
@@ -247,6 +247,7 @@ each_is_caught! { Mutant;
     without_the_view_lease_in_a_first_start: NoViewLeaseInFirstStart in REPLACED_AND_FORGOTTEN,
     with_a_replaced_server_left_running: ReplacedIgnored in FAILOVER_OF_ONE,
     without_the_wait_for_a_stopped_server: StoppedServerIgnored in STOPPED_LATE,
+    with_a_lagging_replicas_view: FormerPrimaryViewIgnored in LAGGING_REPLICA,
     without_a_new_wait_after_a_failback: FailbackIgnored in FAILBACK,
     without_a_new_wait_after_a_late_announcement: FailbackIgnored in UNANNOUNCED,
     with_a_stored_wait_ignored: RecordIgnored in STALE_FILE,

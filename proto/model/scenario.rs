@@ -51,6 +51,8 @@ pub(crate) enum Loss {
     /// A replica without the entries takes the owner's place. The owner's server keeps running, and
     /// client 0 stays connected to it.
     Failover,
+    /// Like `Failover`, but the replica has missed a change that raised `max_ttl`.
+    LaggingReplica,
     /// Like `Failover`, but an empty server replaces the owner.
     Replacement,
     /// Another incarnation with every write, which a process may re-stamp.
@@ -500,6 +502,8 @@ pub(crate) enum Mutant {
     ReplacedIgnored,
     /// A bootstrap does not wait for a replaced server that another process has stopped.
     StoppedServerIgnored,
+    /// A bootstrap stops a former primary, but does not read its view.
+    FormerPrimaryViewIgnored,
     /// A bootstrap counts the quarantine of a former primary that is the node again.
     FailbackIgnored,
     /// A bootstrap ignores the requirements and the view that other processes have stored.

@@ -8,13 +8,15 @@ use ringlock_proto::node::message::Reply;
 use crate::client::{Client, Op};
 use crate::cluster::{SECOND_NONCE, key};
 use crate::cow::Shared;
+use crate::deployments::ONE_NODE;
 use crate::faults;
-use crate::lowered_epochs::earlier_snapshot;
+use crate::lowered_epochs::earlier_view;
+use crate::missed_changes::earlier_view_of;
 use crate::network::{Address, Body, Kind, Message};
 use crate::outcomes::Context;
 use crate::pipeline::{self, Advance};
 use crate::properties::{Claim, Seen, are_apart};
-use crate::scenario::{Change, Loss, Mutant, Scenario, at};
+use crate::scenario::{Change, Loss, Mutant, Scenario, Source, at};
 use crate::transfer::Transfer;
 use crate::world::{Act, Entries, Explored, World};
 
@@ -281,13 +283,19 @@ impl Explored {
                 world.fail_over(to);
                 world.nodes[to] = Shared::new(LockTable::new("run-2"));
             }
+            Some(Loss::LaggingReplica) => {
+                world.fail_over(to);
+                world.nodes[to] = faults::restored(&earlier_view_of(ONE_NODE));
+            }
             Some(Loss::Durable) => world.nodes[to].update(|table| {
                 table.restart("run-2");
                 if self.scenario.is(Mutant::RestampAfterLoss) {
                     table.delete(&key());
                 }
             }),
-            Some(Loss::EarlierCluster) => world.nodes[to] = Shared::new(earlier_snapshot()),
+            Some(Loss::EarlierCluster) => {
+                world.nodes[to] = faults::restored(&earlier_view(Source::EarlierCluster));
+            }
             Some(Loss::Resync) => world.nodes[to] = faults::resynced(self, to),
             Some(Loss::Evict) => world.nodes[to].update(|table| {
                 table.delete(&key());

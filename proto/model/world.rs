@@ -394,6 +394,7 @@ impl Explored {
     /// The faults that can hit the nodes.
     fn blows(&self, world: &World, acts: &mut Vec<Act>) {
         let scenario = &self.scenario;
+        let initial_epoch = if scenario.joint.is_some() { 2 } else { 1 };
         for (to, table) in world.nodes.iter().enumerate() {
             let is_losable = scenario.losable.contains(&to);
             let has_entry = table.live(at(world.tick)).next().is_some();
@@ -409,8 +410,15 @@ impl Explored {
                 {
                     acts.push(Act::Lose(to, Entries::Gone));
                 }
-                Some(Loss::Failover | Loss::Replacement | Loss::Durable | Loss::EarlierCluster)
-                    if world.losses < scenario.losses && is_losable && faults::serves(table, 1) =>
+                Some(
+                    Loss::Failover
+                    | Loss::LaggingReplica
+                    | Loss::Replacement
+                    | Loss::Durable
+                    | Loss::EarlierCluster,
+                ) if world.losses < scenario.losses
+                    && is_losable
+                    && faults::serves(table, initial_epoch) =>
                 {
                     acts.push(Act::Lose(to, Entries::Gone));
                 }

@@ -17,7 +17,8 @@ use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
-use crate::proto::membership::identity::stored_view;
+use crate::proto::membership::former_primary::was_bypassed;
+use crate::proto::membership::identity::{names_sentinels, stored_view};
 use crate::proto::membership::topology::Node;
 use crate::proto::membership::transition::adopt;
 use crate::proto::membership::view::View;
@@ -40,7 +41,7 @@ const TAKEOVER_DELAY: Duration = Duration::from_millis(500);
 /// How long a server may take to report the age of its data.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long to keep offering a former primary's view to a server that rejects writes. Sentinel usually
+/// How long to keep offering a former primary's view to a server that fails. Sentinel usually
 /// demotes the former primary within 25 s.
 const LATER_VIEW_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -82,7 +83,30 @@ pub(crate) async fn run(
     // server's history.
     bootstrap.observe(now, now, clock::wall(), first_reports);
     check_for_failover(&mut bootstrap, servers, Stop::All).await;
-    let (mut is_failover_checked, mut retry_until) = (false, None);
+    let mut retry_until = None;
+    loop {
+        let outcome = take_steps(&mut bootstrap, servers, registry, &caller, &mut on_wait).await?;
+        // T9: a promoted server may reject writes until the former primary is its replica. By then,
+        // only this process has the later view.
+        let now = clock::now();
+        if !bootstrap.must_store_view()
+            || now >= *retry_until.get_or_insert(now + LATER_VIEW_TIMEOUT)
+        {
+            return Ok(outcome);
+        }
+        watch_for_failover(&mut bootstrap, servers, now + POLL_INTERVAL).await;
+    }
+}
+
+/// Carries out the steps of `bootstrap` until it ends or a request fails.
+async fn take_steps(
+    bootstrap: &mut Bootstrap,
+    servers: &[NodeHandle],
+    registry: &NodeRegistry,
+    caller: &BootstrapCaller<'_>,
+    mut on_wait: impl FnMut(Duration),
+) -> Result<Outcome, Error> {
+    let mut is_failover_checked = false;
     loop {
         let step = bootstrap.next(fresh_nonce)?;
         is_failover_checked &= matches!(step, Step::Observe | Step::Adopt(_));
@@ -90,8 +114,7 @@ pub(crate) async fn run(
             Step::Observe => None,
             Step::Wait(until) => Some(until),
             Step::Send(index, request) => {
-                let sent = send(&mut bootstrap, servers, index, &request, &mut retry_until).await;
-                if let Err(cause) = sent {
+                if let Err(cause) = send(bootstrap, servers, index, &request).await {
                     return Ok(Outcome::Refused(cause));
                 }
                 continue;
@@ -105,13 +128,7 @@ pub(crate) async fn run(
             }
             Step::Adopt(_) if !is_failover_checked && !bootstrap.is_waived() => {
                 is_failover_checked = true;
-                // T9: a failover during the wait may have made one of these servers a former
-                // primary. The next observation shows where each address leads now.
-                let now = clock::now();
-                for server in servers {
-                    server.node.reconnect_if_older(now);
-                }
-                check_for_failover(&mut bootstrap, servers, Stop::All).await;
+                follow_failovers(bootstrap, servers, registry).await?;
                 None
             }
             Step::Adopt(view) => {
@@ -120,19 +137,19 @@ pub(crate) async fn run(
                 {
                     return Ok(Outcome::Interrupted);
                 }
-                return distribute(*view, servers, &bootstrap).await;
+                return distribute(*view, servers, bootstrap).await;
             }
             Step::Stop(reason) => return stopped(reason, servers),
         };
         if let Some(until) = wait_until {
             let now = clock::now();
-            if let Some(remaining) = announce_wait(&bootstrap, caller.listener, now) {
+            if let Some(remaining) = announce_wait(bootstrap, caller.listener, now) {
                 on_wait(remaining);
             }
-            let wake_at = next_poll(&bootstrap, &caller, now);
-            watch_for_failover(&mut bootstrap, servers, wake_at.min(until)).await;
+            let wake_at = next_poll(bootstrap, caller, now);
+            watch_for_failover(bootstrap, servers, wake_at.min(until)).await;
         }
-        match observe(&mut bootstrap, servers).await {
+        match observe(bootstrap, servers).await {
             Ok(()) => {}
             Err(Outcome::Refused(cause)) if cause.is_evicting() => {
                 return Ok(Outcome::Refused(cause));
@@ -144,28 +161,15 @@ pub(crate) async fn run(
     }
 }
 
-/// Carries out a [`Step::Send`]. `retry_until` is set when a server first rejects a later view.
+/// Carries out a [`Step::Send`].
 async fn send(
     bootstrap: &mut Bootstrap,
     servers: &[NodeHandle],
     index: usize,
     request: &Request,
-    retry_until: &mut Option<Instant>,
 ) -> Result<(), NodeCause> {
     let deadline = clock::now() + STEP_TIMEOUT;
     let reply = node::call(&*servers[index].node, request.clone(), deadline).await;
-    let now = clock::now();
-    // T9: a promoted server may reject writes until the former primary is its replica. By then, only
-    // this process has the later view. The next step rebuilds the request, because the wait may restart.
-    if bootstrap.has_later_view()
-        && reply
-            .as_ref()
-            .is_err_and(|error| error.kind() == NodeErrorKind::NotReady)
-        && now < *retry_until.get_or_insert(now + LATER_VIEW_TIMEOUT)
-    {
-        watch_for_failover(bootstrap, servers, now + POLL_INTERVAL).await;
-        return Ok(());
-    }
     let reply = reply.map_err(|error| NodeCause::failed(&servers[index].name, error))?;
     bootstrap.on_reply(clock::now(), index, request, &reply);
     if !matches!(reply, Reply::Done | Reply::Promised(_)) {
@@ -294,6 +298,30 @@ async fn watch_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle], u
         }
         clock::sleep_until(next_check).await;
     }
+}
+
+/// Stops any of the `servers` that a failover has replaced during the wait, and makes the next
+/// observation reach its successor (T9).
+async fn follow_failovers(
+    bootstrap: &mut Bootstrap,
+    servers: &[NodeHandle],
+    registry: &NodeRegistry,
+) -> Result<(), Error> {
+    let now = clock::now();
+    for server in servers {
+        server.node.reconnect_if_older(now);
+    }
+    check_for_failover(bootstrap, servers, Stop::All).await;
+    // C11: a configured address that bypasses the view's sentinels stays with the former primary.
+    if let Some(view) = bootstrap.known_view()
+        && view.members().any(|it| names_sentinels(&it.address))
+    {
+        let snapshot = ClusterSnapshot::poll_all(servers).await;
+        if snapshot.answers().any(|(_, status)| was_bypassed(status)) {
+            registry.verify_aliases(view, &snapshot).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Stops former primaries, and reports them to `bootstrap`. Returns true if one was serving.

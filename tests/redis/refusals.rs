@@ -21,11 +21,15 @@ const LONG: Duration = Duration::from_secs(60);
 const ENCODINGS: [Encoding; 3] = [Encoding::Script, Encoding::Pipeline, Encoding::Command];
 
 fn extend(key: &str, token: u128) -> Request {
+    extend_to(key, token, 2 * LONG)
+}
+
+fn extend_to(key: &str, token: u128, ttl: Duration) -> Request {
     Request::Extend {
         view: VIEW,
         key: Key::new(key).unwrap(),
         token: Token::new(token, None),
-        ttl: Ttl::new(2 * LONG, 2 * LONG).unwrap(),
+        ttl: Ttl::new(ttl, ttl).unwrap(),
         slot: FenceCounterId::SINGLE,
         floor: 0,
         if_missing: IfMissing::Recreate,
@@ -256,6 +260,24 @@ async fn refusals_are_reported_by_what_they_mean() {
                 }
             }
         }
+    }
+}
+
+/// An entry outlives its lease by a tenth. An old primary must not turn that margin into validity.
+#[tokio::test]
+async fn a_server_that_rejects_writes_rejects_a_short_extend_too() {
+    for edition in Edition::ALL {
+        let (server, url) = start(edition);
+        let node = serving(&url, RedisOptions::default()).await;
+        ask(&node, extend("held", 1), LONG).await.unwrap();
+        run(
+            &mut server.client(),
+            &["CONFIG SET min-replicas-to-write 1"],
+        );
+        let error = ask(&node, extend_to("held", 1, LONG), LONG)
+            .await
+            .unwrap_err();
+        assert_eq!(error.kind(), NodeErrorKind::NotReady, "{edition:?}");
     }
 }
 

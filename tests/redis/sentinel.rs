@@ -78,7 +78,7 @@ impl Sentinel {
 
 /// A connection to the sentinel at `port` of the loopback.
 fn connect(port: u16) -> redis::RedisResult<redis::Connection> {
-    let url = format!("redis://:{SENTINEL_PASSWORD}@127.0.0.1:{port}");
+    let url = format!("redis://default:{SENTINEL_PASSWORD}@127.0.0.1:{port}");
     redis::Client::open(url)?.get_connection()
 }
 
@@ -485,7 +485,7 @@ async fn a_failover_on_request_of_the_only_node_stops_the_old_primary() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_names_the_new_primary_directly_stops_the_old_one() {
-    stops_the_old_primary(direct_url).await;
+    stops_the_old_primary(|watched| direct_url(watched, &watched.replica)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -504,7 +504,7 @@ async fn a_process_that_finishes_a_force_on_the_new_primary_stops_the_old_one() 
             .hset("ringlock!m", "nonce", &*nonce)
             .exec(&mut client)
             .unwrap();
-        direct_url(watched)
+        direct_url(watched, &watched.replica)
     })
     .await;
 }
@@ -514,7 +514,7 @@ async fn the_sentinels_of_the_view_are_asked_although_they_were_silent_at_first(
     let watched = Watched::start(1);
     let builder = || builder().configure(|config| config.router.max_ttl = ms(6_000));
     let _first = holder_on_the_old_primary(&watched, builder().ttl(ms(6_000))).await;
-    let url = direct_url(&watched);
+    let url = direct_url(&watched, &watched.replica);
     assert!(watched.sentinels[0].process.freeze());
     let rival = tokio::spawn(builder().node("a", url).connect());
     wait_until(2 * TEST_TIMEOUT, "the bootstrap has begun", || {
@@ -561,13 +561,13 @@ async fn an_old_primary_at_its_client_limit_delays_the_bootstrap() {
 }
 
 /// Returns the URL of the replica itself.
-fn direct_url(watched: &Watched) -> String {
+fn direct_url(watched: &Watched, server: &RedisServer) -> String {
     // A process without a sentinel URL has no password for the sentinels.
     let mut open = redis::cmd("ACL");
     open.arg(&["SETUSER", "default", "nopass"]);
     open.exec(&mut connect(watched.sentinels[0].port).unwrap())
         .unwrap();
-    format!("{}?pass={PASSWORD}", watched.replica.url())
+    format!("{}?pass={PASSWORD}", server.url())
 }
 
 async fn stops_the_old_primary(rivals_url: fn(&Watched) -> String) {
@@ -690,20 +690,31 @@ async fn the_epoch_of_the_old_primary_is_kept_until_the_new_one_accepts_writes()
             .init(Init::Wait)
             .connect(),
     );
-    let await_rejections = |server: &RedisServer| {
-        for _ in 0..2 {
-            let before = fact(server, "errorstat_NOREPLICAS");
-            wait_until(TEST_TIMEOUT, "a write is rejected", || {
-                fact(server, "errorstat_NOREPLICAS") != before
-            });
-        }
-    };
-    await_rejections(&watched.replica);
+    await_errors(&watched.replica, "NOREPLICAS");
     watched.primary.kill();
-    await_rejections(&watched.replica);
+    await_errors(&watched.replica, "NOREPLICAS");
+    // Other errors must not end the attempts either.
+    let set_right = |rule| {
+        redis::cmd("ACL")
+            .arg(&["SETUSER", "default", rule])
+            .exec(&mut admin(&watched.replica))
+            .unwrap();
+    };
+    set_right("-@scripting");
+    await_errors(&watched.replica, "NOPERM");
+    set_right("+@scripting");
     require_replicas(&watched.replica, "0");
     let next = next.await.unwrap().unwrap();
     assert!(granted(&next, "job").await.fence() > above);
+}
+
+/// Waits until `server` has replied twice more with the error `code`.
+fn await_errors(server: &RedisServer, code: &str) {
+    let counter = format!("errorstat_{code}");
+    for _ in 0..2 {
+        let before = fact(server, &counter);
+        wait_until(TEST_TIMEOUT, code, || fact(server, &counter) != before);
+    }
 }
 
 fn require_replicas(server: &RedisServer, count: &str) {
@@ -724,6 +735,31 @@ async fn a_bootstrap_that_a_failover_overtakes_ends_on_the_new_primary() {
     wait_until(TEST_TIMEOUT, "it has begun", || {
         exists(&watched.replica, "ringlock!m")
     });
+    fail_over_on_request(&watched);
+    assert!(!connect.is_finished());
+    let _router = connect.await.unwrap().unwrap();
+    assert!(exists(&watched.replica, "ringlock!id"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bootstrap_at_the_old_primarys_own_address_ends_on_the_new_primary() {
+    let watched = Watched::start(1);
+    let builder = || builder().configure(|config| config.router.max_ttl = ms(4_000));
+    let first = builder().node("a", watched.url()).connect().await.unwrap();
+    first.shutdown().await;
+    // The server keeps its view, but no longer serves it.
+    redis::cmd("DEL")
+        .arg("ringlock!id")
+        .exec(&mut admin(&watched.primary))
+        .unwrap();
+    let (announce, mut announced) = tokio::sync::mpsc::unbounded_channel();
+    let direct = builder().on_progress(move |_| _ = announce.send(()));
+    let connect = tokio::spawn(
+        direct
+            .node("a", direct_url(&watched, &watched.primary))
+            .connect(),
+    );
+    announced.recv().await.unwrap();
     fail_over_on_request(&watched);
     assert!(!connect.is_finished());
     let _router = connect.await.unwrap().unwrap();

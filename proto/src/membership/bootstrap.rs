@@ -162,7 +162,7 @@ impl Bootstrap {
     /// Takes into account a view that a former primary knows (T9). If it is later than the
     /// goal's, this bootstrap only stores it on the servers, for the next one.
     pub fn learn(&mut self, view: View) {
-        if view.id().epoch <= self.goal.requirements.epoch {
+        if view.id().epoch <= self.goal.known_requirements().epoch {
             // T11: under another cluster name, the view may be the later one all the same.
             if self.goal.known_view.as_ref().map(View::cluster) != Some(view.cluster()) {
                 self.merged.wait = self.merged.wait.max(Requirements::from_view(&view).wait);
@@ -177,9 +177,17 @@ impl Bootstrap {
         self.restart_wait();
     }
 
-    /// Returns true if the bootstrap has [learned](Self::learn) a view that it must store before it ends.
-    pub fn has_later_view(&self) -> bool {
+    /// Returns true if the bootstrap has [learned](Self::learn) a view that it has yet to store. It may
+    /// have the only copy, so a failed request should not end it.
+    pub fn must_store_view(&self) -> bool {
         self.has_later_view
+            && self.stopped.is_none()
+            && self.next_unclaimed(self.requirements()).is_some()
+    }
+
+    /// Returns the latest view that this process knows.
+    pub fn known_view(&self) -> Option<&View> {
+        self.goal.known_view.as_ref()
     }
 
     /// Returns true if the next observation must include each server's [`History`].

@@ -276,9 +276,11 @@ impl Goal {
         let known = self
             .known_view
             .as_ref()
-            .map_or(0, |view| view.acceptors().len());
+            .map(Requirements::from_view)
+            .unwrap_or_default();
         Requirements {
-            members: self.requirements.members.max(known),
+            epoch: self.requirements.epoch.max(known.epoch),
+            members: self.requirements.members.max(known.members),
             ..self.requirements
         }
     }

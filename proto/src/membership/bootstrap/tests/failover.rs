@@ -59,3 +59,20 @@ fn the_view_lease_of_a_one_node_file_counts_if_the_view_has_more_nodes() {
         assert_eq!(Goal::wait_after(&view, &topology(1, 30)), secs(wait));
     }
 }
+
+#[test]
+fn the_latest_view_of_a_former_primary_is_not_given_up_for_an_earlier_one() {
+    let mut servers = Servers::new(1);
+    let known = servers.lose(first(1, 2));
+    let successor = |view: &View| Servers::new(1).complete(Goal::restart(view, secs(2))).0;
+    let earlier = successor(&known);
+    let latest = successor(&earlier);
+    let mut bootstrap = servers.begin(Goal::restart(&known, secs(2)));
+    bootstrap.learn(latest.clone());
+    // The earlier view appears on a second former primary, and another process stores it.
+    bootstrap.learn(earlier.clone());
+    servers.interrupt(Goal::restart(&earlier, secs(2)));
+    servers.run(&mut bootstrap);
+    let document = servers.tables[0].apply(servers.now, &Request::Document);
+    assert_eq!(document, Reply::Document(Some(latest.document().clone())));
+}

@@ -27,10 +27,10 @@ for i = 3, #KEYS do
   if type(holder) == 'table' then
     reply = 'WRONGTYPE'
   elseif holder == token then
-    -- Never shorten: a late or repeated extend must do no harm. Below 0: it has
-    -- lost its expiry, and gets one again.
+    -- N6: never shorten the entry. PTTL is negative if it has lost its expiry.
+    -- N4: always write, so that an old primary that rejects writes extends nothing.
     local left = redis.call('PTTL', KEYS[i])
-    if left < tonumber(ttl) then redis.call('PEXPIRE', KEYS[i], ttl) end
+    redis.call('PEXPIRE', KEYS[i], left < tonumber(ttl) and ttl or string.format('%.0f', left))
     reply = { 'kept', raised(slot, floor) }
   elseif holder then
     reply = { 'lost', redis.call('PTTL', KEYS[i]), holder }
