@@ -261,7 +261,8 @@ impl Model for Explored {
                 acts.push(Act::Repeat(address));
             }
         }
-        self.blows(world, acts);
+        self.node_faults(world, acts);
+        self.acts_of_operator(world, acts);
         self.acts_of_coordinators(world, acts);
         self.acts_of_starters(world, acts);
     }
@@ -392,7 +393,7 @@ impl Explored {
     }
 
     /// The faults that can hit the nodes.
-    fn blows(&self, world: &World, acts: &mut Vec<Act>) {
+    fn node_faults(&self, world: &World, acts: &mut Vec<Act>) {
         let scenario = &self.scenario;
         let initial_epoch = if scenario.joint.is_some() { 2 } else { 1 };
         for (to, table) in world.nodes.iter().enumerate() {
@@ -448,6 +449,13 @@ impl Explored {
             if world.may_restamp(scenario, to) {
                 acts.push(Act::Restamp(to));
             }
+        }
+    }
+
+    /// The steps by which the scenario's [`Change`] creates epoch 2.
+    fn acts_of_operator(&self, world: &World, acts: &mut Vec<Act>) {
+        let scenario = &self.scenario;
+        for (to, table) in world.nodes.iter().enumerate() {
             let is_due = match scenario.change {
                 Change::Never => false,
                 Change::Adopt => true,

@@ -255,6 +255,10 @@ impl Node for AliasedNode {
     }
 
     fn reconnect_if_older(&self, time: Instant) -> bool {
+        // An open connection to the view's address would hide a failover from `verify`.
+        if let Some(unused) = self.direct.get().filter(|_| !self.is_direct()) {
+            unused.reconnect_if_older(time);
+        }
         self.current().reconnect_if_older(time)
     }
 
