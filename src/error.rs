@@ -240,7 +240,7 @@ pub enum Error {
     },
     /// Two of the configured nodes belong to different clusters.
     #[error(
-        "nodes {first} and {second} belong to different clusters: configure the nodes of one; or stop all clients of the other, wait for that cluster's max_ttl, and only then empty the server that is to join"
+        "nodes {first} and {second} belong to different clusters: if they are meant to be separate, configure the nodes of one; otherwise follow \"Two clusters\" in the guide's chapter on changing the nodes"
     )]
     TwoClusters {
         /// A node of one cluster.

@@ -29,7 +29,7 @@ pub(crate) fn raise_epoch(testbed: &Testbed) {
 }
 
 /// Empties the servers `nodes`, keeping their snapshots, and starts a new cluster on them.
-fn recreate(testbed: &Testbed, nodes: &[usize], times: &str) {
+pub(crate) fn recreate(testbed: &Testbed, nodes: &[usize], times: &str) {
     let servers = nodes.iter().map(|&node| &testbed.servers[node]);
     for server in servers.clone() {
         redis::cmd("FLUSHDB").exec(&mut server.client()).unwrap();
@@ -38,7 +38,7 @@ fn recreate(testbed: &Testbed, nodes: &[usize], times: &str) {
     succeed(testbed, "ringlock init --now");
 }
 
-fn restart_with_data(server: &mut RedisServer) {
+pub(crate) fn restart_with_data(server: &mut RedisServer) {
     save(server);
     server.restart();
 }
@@ -63,7 +63,7 @@ fn the_view_of_a_retired_node_does_not_split_the_recreated_cluster() {
     }
     let run = testbed.shell("ringlock --config old.toml status");
     assert!(
-        run.stdout.contains(CONFLICT) && run.stdout.contains("wait for its max_ttl of"),
+        run.stdout.contains(CONFLICT) && run.stdout.contains("(members a, b; max_ttl "),
         "{run:?}"
     );
     succeed(&testbed, "ringlock exec k -- true");

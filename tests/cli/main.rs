@@ -53,6 +53,7 @@ mod sealed;
 mod serve_status;
 mod snapshots;
 mod sources;
+mod split_brain;
 mod tcp_server;
 mod testbed;
 mod top;

@@ -83,7 +83,7 @@ fn the_old_view_is_not_bootstrapped_while_a_configured_node_is_unreachable() {
     }
     let (human, _) = testbed.both(&["status"], 4);
     assert!(human.contains("make d, e reachable"), "{human}");
-    assert!(!human.contains("it has left the cluster:"), "{human}");
+    assert!(human.contains("may be in a later one"), "{human}");
     deployment.set_new_nodes(Mode::Pass);
     succeed(testbed, "ringlock exec k -- true");
 }

@@ -137,7 +137,6 @@ impl ForeignViews {
             return Some(Conflict::Members {
                 node: server.node.clone(),
                 members: server.view.members().cloned().collect(),
-                max_ttl: server.view.longest_ttl(),
             });
         }
         let (prefix, known) = server.key_prefix().zip(self.key_prefix.as_deref())?;
@@ -162,8 +161,6 @@ pub enum Conflict {
         node: String,
         /// The members of the view.
         members: Vec<Node>,
-        /// The longest lease that the view allows.
-        max_ttl: Duration,
     },
     /// Processes that adopted the known view's key prefix would not exclude those of this view.
     KeyPrefix {
@@ -180,19 +177,15 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let escaped = |text: &str| for_display(text.as_bytes(), usize::MAX);
         match self {
-            Self::Members {
-                node,
-                members,
-                max_ttl,
-            } => {
+            Self::Members { node, members } => {
                 let describe = |it: &Node| format!("{} ({})", it.name, it.address);
                 let members: Vec<_> = members.iter().map(describe).collect();
                 write!(
                     f,
                     "node {node} has a view with other members, which may still grant locks: {members}; if \
                      those are the current nodes, use a configuration file that lists exactly them, and restart \
-                     any router that reports this; otherwise stop every client of that view, wait for its \
-                     max_ttl of {max_ttl:?}, and only then empty the server of node {node}",
+                     any router that reports this; otherwise, or if the error remains, follow \"Two clusters\" in \
+                     the guide's chapter on changing the nodes",
                     node = escaped(node),
                     members = escaped(&members.join(", ")),
                 )

@@ -30,7 +30,7 @@ use serde::Serialize;
 
 pub(crate) use self::advice::Advice;
 pub(crate) use self::clock_epoch::epoch_ahead_text;
-pub(crate) use self::conflict::SPLIT_ADVICE;
+pub(crate) use self::conflict::{SPLIT_ADVICE, is_split};
 pub(crate) use self::state::{State, shutdown_advice};
 use crate::output::{Exit, Failure};
 

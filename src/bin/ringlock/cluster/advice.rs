@@ -51,6 +51,9 @@ pub(crate) struct Advice {
     /// How to resolve a conflict between views, which must come before any other step.
     #[serde(skip)]
     conflict: Option<String>,
+    /// A description of each view on the servers, if there is a conflict.
+    #[serde(skip)]
+    views: Vec<String>,
 }
 
 impl Advice {
@@ -62,7 +65,12 @@ impl Advice {
     /// Returns one line per step.
     pub(crate) fn lines(&self) -> Vec<String> {
         if let Some(conflict) = &self.conflict {
-            return vec![format!("next: {conflict}")];
+            return self
+                .views
+                .iter()
+                .cloned()
+                .chain([format!("next: {conflict}")])
+                .collect();
         }
         let steps = self.next.iter().zip(&self.effects);
         let steps = steps.map(|(command, effect)| format!("next: `{command}` {effect}"));
@@ -135,8 +143,9 @@ impl ClusterSnapshot<'_> {
             .filter(|view| !self.can_vote(view))
             .and_then(|view| conflict::find(view, config, &self.server_reports))
             .map(|conflict| format!("resolve the conflicting views: {conflict}"))
-            .or_else(|| self.member_of_other_cluster().map(|_| SPLIT_ADVICE.into()));
+            .or_else(|| conflict::is_split(self).then(|| SPLIT_ADVICE.into()));
         if advice.conflict.is_some() {
+            advice.views = conflict::describe_views(&self.server_reports);
             return advice;
         }
         advice.possible_members = known

@@ -1,5 +1,7 @@
 //! Finds views on the servers that belong to a second cluster (D12), or that prevent a bootstrap (T11).
 
+use std::collections::BTreeMap;
+
 use ringlock::proto::membership::cluster_name::origin;
 use ringlock::proto::membership::foreign_views::{Conflict, ForeignViews, ServerView};
 use ringlock::proto::membership::identity::{identify, stored_view};
@@ -8,6 +10,7 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Config, ViewId};
 
 use super::{ClusterSnapshot, Inspection, ServerReport};
+use crate::output::{printable, span};
 
 /// Replaces other advice in a split brain, because the view that is shown may be the accidental one.
 pub(crate) const SPLIT_ADVICE: &str = "the servers belong to more than one cluster: before you change any server or file, follow \"Two clusters\" in the guide's chapter on changing the nodes";
@@ -19,6 +22,57 @@ impl ClusterSnapshot<'_> {
             .iter()
             .find(|it| view_of_other_cluster(self, it).is_some())
     }
+}
+
+/// Returns true if the servers belong to unrelated clusters, whether or not those serve.
+///
+/// A cluster that can vote may have a member with an unrelated snapshot at a lower epoch. Its
+/// readmission needs no further steps.
+pub(crate) fn is_split(snapshot: &ClusterSnapshot<'_>) -> bool {
+    let Some(shown) = snapshot.view.clone().or_else(|| snapshot.stored_view()) else {
+        return false;
+    };
+    let is_stopped = |report: &&ServerReport<'_>| {
+        report
+            .seen
+            .as_ref()
+            .is_ok_and(|it| it.status.served().is_none())
+    };
+    let mut stored = snapshot
+        .server_reports
+        .iter()
+        .filter(is_stopped)
+        .filter_map(server_view);
+    snapshot.member_of_other_cluster().is_some()
+        || stored.any(|it| {
+            it.belongs_elsewhere(&shown)
+                && (it.view.id().epoch >= shown.id().epoch || !snapshot.can_vote(&shown))
+        })
+}
+
+/// Returns a line for each view on the servers, with what an operator needs to choose between them.
+pub(super) fn describe_views(reports: &[ServerReport<'_>]) -> Vec<String> {
+    let mut views = BTreeMap::new();
+    for report in reports {
+        if let Some(ServerView { view, .. }) = server_view(report) {
+            let (_, servers) = views.entry(view.id()).or_insert((view, Vec::new()));
+            servers.push(report.node.server.address());
+        }
+    }
+    let describe = |(view, servers): (View, Vec<String>)| {
+        let members: Vec<_> = view
+            .members()
+            .map(|it| printable(it.name.as_bytes()))
+            .collect();
+        format!(
+            "view {} (members {}; max_ttl {}) is on {}",
+            view.id(),
+            members.join(", "),
+            span(view.longest_ttl()),
+            printable(servers.join(", ").as_bytes())
+        )
+    };
+    views.into_values().map(describe).collect()
 }
 
 /// Returns the server's view if the server is a member of another cluster.

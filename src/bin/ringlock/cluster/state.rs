@@ -12,9 +12,12 @@ use ringlock::proto::node::message::NodeState;
 use ringlock::{NodeError, NodeErrorKind, ViewId};
 use serde::Serialize;
 
-use super::conflict::view_of_other_cluster;
+use super::conflict::{is_split, view_of_other_cluster};
 use super::{ClusterSnapshot, Inspection, Node, ServerReport};
 use crate::output::{HOW_TO_EMPTY, printable, span};
+
+/// The advice for a configured node outside the view, which may be that of an accidental cluster (D12).
+const NON_MEMBER_ADVICE: &str = "if it has left, remove it from the configuration; if it is new, add it with `ringlock plan add`; otherwise follow \"Two clusters\" in the guide's chapter on changing the nodes";
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -132,7 +135,7 @@ impl ClusterSnapshot<'_> {
                             NodeErrorKind::Unsuitable => State::Unsuitable,
                             _ => State::Unreachable,
                         };
-                        let has_left = !self.is_member(&server_report.name);
+                        let is_outside = !self.is_member(&server_report.name);
                         let advice = match self.other_address(server_report) {
                             Some(address) => format!(
                                 "; the cluster has this node at {}: correct the url",
@@ -141,8 +144,8 @@ impl ClusterSnapshot<'_> {
                             None if possible_members.contains(&server_report.name) => {
                                 "; it is not in this view, but may be in a later one".into()
                             }
-                            None if has_left => {
-                                "; it has left the cluster: remove it from the configuration".into()
+                            None if is_outside => {
+                                "; it is not in this view, but may serve another cluster: remove it from the configuration only if you know that it has left".into()
                             }
                             None => String::new(),
                         };
@@ -223,33 +226,52 @@ fn state(
     let (state, reason) = match seen.status.standing() {
         NodeState::Serving(view) if is_out && Some(view) == known => (
             State::Retired,
-            format!("it was removed from the cluster and has recorded its removal: {}; remove it from the configuration", shutdown_advice(&report.node.server.address())),
+            format!(
+                "it was removed from the cluster and has recorded its removal: {}; remove it from the configuration",
+                shutdown_advice(&report.node.server.address())
+            ),
         ),
         NodeState::Serving(view) if is_out => (
             State::Retired,
-            format!("it is not a member of the cluster, and serves view {view}: empty it before any other use ({HOW_TO_EMPTY})"),
+            format!(
+                "it is not a member of the cluster, and serves view {view}: empty it before any other use ({HOW_TO_EMPTY})"
+            ),
         ),
-        _ if is_out && snapshot.member_of_other_cluster().is_some() => (State::Retired, "it is not in this view, but may belong to another cluster".into()),
+        _ if is_out && is_split(snapshot) => (
+            State::Retired,
+            "it is not in this view, but may belong to another cluster".into(),
+        ),
         _ if is_out => (
             State::Retired,
-            "it is not a member of the cluster: remove it from the configuration, or add it with `ringlock plan add`".into(),
+            format!("it is not a member of the cluster: {NON_MEMBER_ADVICE}"),
         ),
         NodeState::Serving(view) if listed.is_some() && listed != seen.status.nonce.as_ref() => (
             State::Foreign,
-            format!("its server serves view {view}, but not under the nonce that the cluster lists for this node: the server was replaced, or belongs to another node or cluster; correct the url, or, if the address has failed back to this former primary, restart the server so that it can be readmitted"),
+            format!(
+                "its server serves view {view}, but not under the nonce that the cluster lists for this node: the server was replaced, or belongs to another node or cluster; correct the url, or, if the address has failed back to this former primary, restart the server so that it can be readmitted"
+            ),
         ),
         NodeState::Serving(view) if Some(view) == known || seen.refusal.is_some() => {
             let reason = seen.refusal.as_ref().map(ToString::to_string);
-            let state = if reason.is_some() { State::Refusing } else { State::Serving };
+            let state = if reason.is_some() {
+                State::Refusing
+            } else {
+                State::Serving
+            };
             return (state, reason);
         }
         NodeState::Serving(view) => (
             State::Behind,
-            format!("it serves view {view}; the next router that connects sends it the newest view"),
+            format!(
+                "it serves view {view}; the next router that connects sends it the newest view"
+            ),
         ),
         NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(name, left)),
         // Repeating the force would restart the wait.
-        NodeState::Quarantined if snapshot.is_forcing() => (State::Quarantined, "it grants nothing until the force has finished".into()),
+        NodeState::Quarantined if snapshot.is_forcing() => (
+            State::Quarantined,
+            "it grants nothing until the force has finished".into(),
+        ),
         NodeState::Quarantined => (State::Quarantined, quarantined(left)),
         NodeState::Absent => (State::Absent, absent(seen, report.node)),
     };
@@ -277,7 +299,7 @@ pub(crate) fn shutdown_advice(address: &str) -> &'static str {
 
 fn in_other_cluster(view: ViewId) -> String {
     format!(
-        "it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here may be the wrong one: find out which cluster is the real one, and stop all clients of the other and wait for its max_ttl before you empty its servers ({HOW_TO_EMPTY})"
+        "it is a member of another cluster, with view {view}, so a key can have two holders; the view shown here may be the wrong one"
     )
 }
 

@@ -13,7 +13,7 @@ use serde::Serialize;
 use self::outage::{Availability, Outage};
 use crate::cluster::{
     Advice, Cluster, ClusterSnapshot, DATA_LOSS_WARNING, Inspection, SPLIT_ADVICE, State,
-    ViewState, epoch_ahead_text, format_address, key_prefix,
+    ViewState, epoch_ahead_text, format_address, is_split, key_prefix,
 };
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
@@ -167,9 +167,10 @@ pub(crate) async fn run(
     let unconfigured = snapshot.unconfigured();
     let shortfall = snapshot.shortfall(config).map(|shortfall| ShortfallReport {
         lacks: shortfall.to_string(),
-        remedy: match snapshot.member_of_other_cluster() {
-            Some(_) => SPLIT_ADVICE.into(),
-            None => shortfall.remedy(),
+        remedy: if is_split(&snapshot) {
+            SPLIT_ADVICE.into()
+        } else {
+            shortfall.remedy()
         },
     });
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);

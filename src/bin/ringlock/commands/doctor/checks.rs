@@ -10,6 +10,7 @@ use crate::checklist::Report;
 use crate::cluster::key_prefix::CONFLICT_REMEDY;
 use crate::cluster::{
     ClusterSnapshot, Inspection, SPLIT_ADVICE, ServerReport, epoch_ahead_text, format_address,
+    is_split,
 };
 
 /// The setting that stops a whole Redis Cluster when any slot is unavailable.
@@ -321,7 +322,7 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
     let mut differences: Vec<_> = differences.map(|one| config.differences(one)).collect();
     differences.sort_by_key(Vec::len);
     let differences = &differences[0];
-    let is_split = snapshot.member_of_other_cluster().is_some();
+    let is_split = is_split(snapshot);
     for difference in differences {
         let remedy = if is_split {
             SPLIT_ADVICE

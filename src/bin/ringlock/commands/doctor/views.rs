@@ -4,7 +4,7 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Config, Init};
 
 use crate::checklist::Report;
-use crate::cluster::{ClusterSnapshot, SPLIT_ADVICE, ServerReport, State, ViewState};
+use crate::cluster::{ClusterSnapshot, SPLIT_ADVICE, ServerReport, State, ViewState, is_split};
 use crate::output::HOW_TO_EMPTY;
 
 /// Checks whether all servers serve one view.
@@ -13,7 +13,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
         return without_view(config, snapshot, report);
     };
     let remedy = remedy(config, snapshot);
-    let is_split = snapshot.member_of_other_cluster().is_some();
+    let is_split = is_split(snapshot);
     if view.next().is_some() {
         let detail = format!("a change has been in progress since epoch {}", view.since());
         report.warn("view", None, detail, remedy.clone());
@@ -39,7 +39,12 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
                 report.fail("view", name, reason, remedy);
             }
             State::Retired if is_split => report.warn("view", name, reason, SPLIT_ADVICE),
-            State::Retired => report.warn("view", name, reason, "remove it from the configuration"),
+            State::Retired => report.warn(
+                "view",
+                name,
+                reason,
+                "remove it from the configuration only if you know that it has left the cluster",
+            ),
             // Another check has reported it.
             State::Refusing | State::Unreachable | State::Denied | State::Unsuitable => {}
         }
@@ -89,6 +94,12 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
     let unlisted = unlisted.collect::<Vec<_>>().join(", ");
     match config.router.init {
             _ if !is_any_reached => {}
+            _ if is_split(snapshot) => report.fail(
+                "view",
+                None,
+                "no node serves a view, and the stored views are of different clusters",
+                remedy(config, snapshot),
+            ),
             _ if snapshot.is_forcing() => report.fail(
                 "view",
                 None,
