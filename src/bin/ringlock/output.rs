@@ -174,9 +174,9 @@ impl From<Error> for Failure {
                 .next("wait longer with --wait, or see who holds the permits with `ringlock locks --prefix`"),
             error if error.is_contention() => failure
                 .next("wait longer with --wait, or see who holds it with `ringlock locks --key KEY`"),
-            Error::ConflictingViews { .. } => failure.next(format!(
-                "find out which view is the current one; empty a server ({HOW_TO_EMPTY}) only if its view is outdated, or a key can have two holders"
-            )),
+            Error::ConflictingViews { .. } | Error::TwoClusters { .. } => failure.next(
+                "compare the views with `ringlock status` before you change any server",
+            ),
             error if lacks_data(error) => failure.next(
                 "`ringlock status` shows how long the node waits; if no router runs that long, use `ringlock readmit --wait`",
             ),

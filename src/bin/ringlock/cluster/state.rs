@@ -16,9 +16,6 @@ use super::conflict::{is_split, view_of_other_cluster};
 use super::{ClusterSnapshot, Inspection, Node, ServerReport};
 use crate::output::{HOW_TO_EMPTY, printable, span};
 
-/// The advice for a configured node outside the view, which may be that of an accidental cluster (D12).
-const NON_MEMBER_ADVICE: &str = "if it has left, remove it from the configuration; if it is new, add it with `ringlock plan add`; otherwise follow \"Two clusters\" in the guide's chapter on changing the nodes";
-
 /// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -224,27 +221,7 @@ fn state(
     let listed = newest.and_then(|view| Some(view.nonce(view.index_of(name)?)));
     let is_out = newest.is_some() && listed.is_none();
     let (state, reason) = match seen.status.standing() {
-        NodeState::Serving(view) if is_out && Some(view) == known => (
-            State::Retired,
-            format!(
-                "it was removed from the cluster and has recorded its removal: {}; remove it from the configuration",
-                shutdown_advice(&report.node.server.address())
-            ),
-        ),
-        NodeState::Serving(view) if is_out => (
-            State::Retired,
-            format!(
-                "it is not a member of the cluster, and serves view {view}: empty it before any other use ({HOW_TO_EMPTY})"
-            ),
-        ),
-        _ if is_out && is_split(snapshot) => (
-            State::Retired,
-            "it is not in this view, but may belong to another cluster".into(),
-        ),
-        _ if is_out => (
-            State::Retired,
-            format!("it is not a member of the cluster: {NON_MEMBER_ADVICE}"),
-        ),
+        standing if is_out => (State::Retired, non_member(report, standing, snapshot)),
         NodeState::Serving(view) if listed.is_some() && listed != seen.status.nonce.as_ref() => (
             State::Foreign,
             format!(
@@ -286,6 +263,25 @@ fn state(
         None => reason,
     };
     (state, Some(reason))
+}
+
+/// Explains a configured node outside the view, which may be that of an accidental cluster (D12).
+fn non_member(
+    report: &ServerReport<'_>,
+    standing: NodeState,
+    snapshot: &ClusterSnapshot<'_>,
+) -> String {
+    match standing {
+        NodeState::Serving(view) if Some(view) == snapshot.view.as_ref().map(View::id) => format!(
+            "it was removed from the cluster and has recorded its removal: {}; remove it from the configuration",
+            shutdown_advice(&report.node.server.address())
+        ),
+        _ if is_split(snapshot) => "it is not in this view, but may belong to another cluster".into(),
+        NodeState::Serving(view) => format!(
+            "it is not a member of the cluster, and serves view {view}: empty it before any other use ({HOW_TO_EMPTY})"
+        ),
+        _ => "it is not a member of the cluster: if it has left, remove it from the configuration; if it is new, add it with `ringlock plan add`; otherwise follow \"Two clusters\" in the guide's chapter on changing the nodes".into(),
+    }
 }
 
 /// Says whether the server of a removed node at `address` can be shut down.
