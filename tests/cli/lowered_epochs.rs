@@ -63,7 +63,7 @@ fn the_view_of_a_retired_node_does_not_split_the_recreated_cluster() {
     }
     let run = testbed.shell("ringlock --config old.toml status");
     assert!(
-        run.stdout.contains(CONFLICT) && run.stdout.contains("(members a, b; max_ttl "),
+        run.stdout.contains(CONFLICT) && run.stdout.matches("; max_ttl ").count() == 2,
         "{run:?}"
     );
     succeed(&testbed, "ringlock exec k -- true");

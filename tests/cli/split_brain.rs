@@ -19,11 +19,11 @@ fn split(accidental: &[usize]) -> Testbed {
     testbed
 }
 
-fn recover(testbed: &mut Testbed, accidental: &[usize]) {
-    for &node in accidental {
-        testbed.servers[node].flush();
+fn recover(testbed: &mut Testbed) {
+    for server in &mut testbed.servers {
+        server.flush();
     }
-    succeed(testbed, "ringlock init && ringlock readmit --wait");
+    succeed(testbed, "ringlock init");
     succeed(testbed, "ringlock raise-fences $(cat fence)");
     succeed(
         testbed,
@@ -45,12 +45,12 @@ fn is_reported_and_repaired(accidental: &[usize], restarted: &[usize]) {
             "{text}"
         );
     }
-    let views = status.matches("(members a").count();
+    let real = format!("(members {};", testbed.urls().join(", "));
     assert!(
-        views == 2 && status.contains("(members a, b, c;"),
+        status.matches("(members ").count() == 2 && status.contains(&real),
         "{status}"
     );
-    recover(&mut testbed, accidental);
+    recover(&mut testbed);
 }
 
 #[test]
@@ -79,5 +79,9 @@ fn the_real_nodes_are_not_said_to_have_left_when_they_are_down_or_empty() {
         "{status}"
     );
     testbed.servers[1].restart();
-    recover(&mut testbed, &[0]);
+    restart_with_data(&mut testbed.servers[0]);
+    let (status, _) = testbed.both(&["status"], 4);
+    let stored = format!("(members {};", testbed.urls()[0]);
+    assert!(status.contains(&stored), "{status}");
+    recover(&mut testbed);
 }

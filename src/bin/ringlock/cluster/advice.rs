@@ -51,9 +51,9 @@ pub(crate) struct Advice {
     /// How to resolve a conflict between views, which must come before any other step.
     #[serde(skip)]
     conflict: Option<String>,
-    /// A description of each view on the servers, if there is a conflict.
+    /// A description of each view on the servers, if they conflict or none is served.
     #[serde(skip)]
-    views: Vec<String>,
+    pub(crate) views: Vec<String>,
 }
 
 impl Advice {
@@ -65,12 +65,7 @@ impl Advice {
     /// Returns one line per step.
     pub(crate) fn lines(&self) -> Vec<String> {
         if let Some(conflict) = &self.conflict {
-            return self
-                .views
-                .iter()
-                .cloned()
-                .chain([format!("next: {conflict}")])
-                .collect();
+            return vec![format!("next: {conflict}")];
         }
         let steps = self.next.iter().zip(&self.effects);
         let steps = steps.map(|(command, effect)| format!("next: `{command}` {effect}"));
@@ -144,8 +139,10 @@ impl ClusterSnapshot<'_> {
             .and_then(|view| conflict::find(view, config, &self.server_reports))
             .map(|conflict| format!("resolve the conflicting views: {conflict}"))
             .or_else(|| conflict::is_split(self).then(|| SPLIT_ADVICE.into()));
-        if advice.conflict.is_some() {
+        if advice.conflict.is_some() || self.view.is_none() {
             advice.views = conflict::describe_views(&self.server_reports);
+        }
+        if advice.conflict.is_some() {
             return advice;
         }
         advice.possible_members = known

@@ -50,22 +50,22 @@ pub(crate) fn is_split(snapshot: &ClusterSnapshot<'_>) -> bool {
         })
 }
 
-/// Returns a line for each view on the servers, with what an operator needs to choose between them.
+/// Returns a line for each view on the servers.
 pub(super) fn describe_views(reports: &[ServerReport<'_>]) -> Vec<String> {
     let mut views = BTreeMap::new();
     for report in reports {
         if let Some(ServerView { view, .. }) = server_view(report) {
             let (_, servers) = views.entry(view.id()).or_insert((view, Vec::new()));
-            servers.push(report.node.server.address());
+            servers.push(report.node.name.clone());
         }
     }
     let describe = |(view, servers): (View, Vec<String>)| {
         let members: Vec<_> = view
             .members()
-            .map(|it| printable(it.name.as_bytes()))
+            .map(|it| printable(it.address.as_bytes()))
             .collect();
         format!(
-            "view {} (members {}; max_ttl {}) is on {}",
+            "view {} (members {}; max_ttl {}) was found on {}",
             view.id(),
             members.join(", "),
             span(view.longest_ttl()),

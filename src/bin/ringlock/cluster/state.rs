@@ -272,11 +272,11 @@ fn non_member(
     snapshot: &ClusterSnapshot<'_>,
 ) -> String {
     match standing {
+        _ if is_split(snapshot) => "it is not in this view, but may belong to another cluster".into(),
         NodeState::Serving(view) if Some(view) == snapshot.view.as_ref().map(View::id) => format!(
             "it was removed from the cluster and has recorded its removal: {}; remove it from the configuration",
             shutdown_advice(&report.node.server.address())
         ),
-        _ if is_split(snapshot) => "it is not in this view, but may belong to another cluster".into(),
         NodeState::Serving(view) => format!(
             "it is not a member of the cluster, and serves view {view}: empty it before any other use ({HOW_TO_EMPTY})"
         ),

@@ -176,7 +176,12 @@ pub(crate) async fn run(
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());
     let mut advice = snapshot.advice(config);
-    let steps = [warnings(config, &snapshot), advice.lines()].concat();
+    let steps = [
+        warnings(config, &snapshot),
+        advice.views.clone(),
+        advice.lines(),
+    ]
+    .concat();
     for command in advice.next.iter_mut().chain(&mut advice.if_lost) {
         *command = source.qualify(command);
     }
