@@ -98,6 +98,14 @@ pub(crate) const STOPPED_LATE: Scenario = Scenario {
     ..FAILOVER_OF_ONE
 };
 
+/// The old primary is found late, and is too slow to be stopped.
+pub(crate) const NEVER_STOPPED: Scenario = Scenario {
+    name: "the old primary cannot be stopped",
+    loss: Some(Loss::SlowFormerPrimary),
+    starters: &[1],
+    ..STOPPED_LATE
+};
+
 /// The new primary dies, and Sentinel promotes the stopped one again before it has demoted it.
 pub(crate) const FAILBACK: Scenario = Scenario {
     name: "failback to a stopped primary",
@@ -382,8 +390,15 @@ impl Explored {
         let Some((table, _)) = world.replaced.as_mut().filter(|_| is_found) else {
             return;
         };
+        if self.scenario.loss == Some(Loss::SlowFormerPrimary) {
+            if former_primary::may_serve(None) && !self.scenario.is(Mutant::SilentPrimaryIgnored) {
+                bootstrap.restart_wait();
+            }
+            world.replaced = None;
+            return;
+        }
         let status = faults::status(table);
-        if status.served().is_some() {
+        if former_primary::may_serve(Some(&status)) {
             let stop = former_primary::stop(&status, "former").unwrap();
             table.update(|table| drop(table.apply(at(tick), &stop)));
             bootstrap.restart_wait();
@@ -450,6 +465,7 @@ each_holds! {
     a_late_stop_of_the_old_primary_breaks_no_claim: STOPPED_LATE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failback_breaks_no_claim: FAILBACK,
+    a_slow_old_primary_breaks_no_claim: NEVER_STOPPED,
     a_late_announcement_breaks_no_claim: UNANNOUNCED,
     a_shorter_max_ttl_breaks_no_claim: STALE_FILE,
     a_shorter_max_ttl_at_a_snapshot_breaks_no_claim: STALE_FILE_ALONE,

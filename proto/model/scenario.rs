@@ -53,6 +53,8 @@ pub(crate) enum Loss {
     Failover,
     /// Like `Failover`, but the replica has missed a change that raised `max_ttl`.
     LaggingReplica,
+    /// Like `Failover`, but the old primary reports only its role, and is demoted after that.
+    SlowFormerPrimary,
     /// Like `Failover`, but an empty server replaces the owner.
     Replacement,
     /// Another incarnation with every write, which a process may re-stamp.
@@ -502,6 +504,8 @@ pub(crate) enum Mutant {
     ReplacedIgnored,
     /// A bootstrap does not wait for a replaced server that another process has stopped.
     StoppedServerIgnored,
+    /// A bootstrap assumes that a former primary serves no view if its STATUS fails.
+    SilentPrimaryIgnored,
     /// A bootstrap stops a former primary, but does not read its view.
     FormerPrimaryViewIgnored,
     /// A bootstrap counts the quarantine of a former primary that is the node again.

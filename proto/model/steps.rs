@@ -276,7 +276,7 @@ impl Explored {
             Some(Loss::Flush | Loss::Promote) => {
                 world.nodes[to] = Shared::new(LockTable::new("run-1"));
             }
-            Some(Loss::Failover) => world.fail_over(to),
+            Some(Loss::Failover | Loss::SlowFormerPrimary) => world.fail_over(to),
             Some(Loss::UnannouncedPromotion) => world.promote_or_announce(),
             Some(Loss::Failback) => world.fail_over_or_back(),
             Some(Loss::Replacement) => {

@@ -414,6 +414,7 @@ impl Explored {
                 Some(
                     Loss::Failover
                     | Loss::LaggingReplica
+                    | Loss::SlowFormerPrimary
                     | Loss::Replacement
                     | Loss::Durable
                     | Loss::EarlierCluster,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::clock::{self, StallAwareTimeout};
-use crate::cluster::failover::{Stop, stop_former_primaries};
+use crate::cluster::failover::{FailoverWatch, Stop};
 use crate::cluster::fan_out::{STEP_TIMEOUT, ask_all, send_all};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
@@ -17,8 +17,7 @@ use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
-use crate::proto::membership::former_primary::was_bypassed;
-use crate::proto::membership::identity::{names_sentinels, stored_view};
+use crate::proto::membership::identity::stored_view;
 use crate::proto::membership::topology::Node;
 use crate::proto::membership::transition::adopt;
 use crate::proto::membership::view::View;
@@ -82,10 +81,18 @@ pub(crate) async fn run(
     // Reuse the caller's fresh statuses. No view is sent before a later poll that also reads each
     // server's history.
     bootstrap.observe(now, now, clock::wall(), first_reports);
-    check_for_failover(&mut bootstrap, servers, Stop::All).await;
+    let mut failovers = FailoverWatch::new(servers);
+    failovers.check(&mut bootstrap, Stop::All).await;
     let mut retry_until = None;
     loop {
-        let outcome = take_steps(&mut bootstrap, servers, registry, &caller, &mut on_wait).await?;
+        let outcome = take_steps(
+            &mut bootstrap,
+            &mut failovers,
+            registry,
+            &caller,
+            &mut on_wait,
+        )
+        .await?;
         // T9: a promoted server may reject writes until the former primary is its replica. By then,
         // only this process has the later view.
         let now = clock::now();
@@ -94,18 +101,21 @@ pub(crate) async fn run(
         {
             return Ok(outcome);
         }
-        watch_for_failover(&mut bootstrap, servers, now + POLL_INTERVAL).await;
+        failovers
+            .sleep_until(&mut bootstrap, now + POLL_INTERVAL)
+            .await;
     }
 }
 
 /// Carries out the steps of `bootstrap` until it ends or a request fails.
 async fn take_steps(
     bootstrap: &mut Bootstrap,
-    servers: &[NodeHandle],
+    failovers: &mut FailoverWatch<'_>,
     registry: &NodeRegistry,
     caller: &BootstrapCaller<'_>,
     mut on_wait: impl FnMut(Duration),
 ) -> Result<Outcome, Error> {
+    let servers = failovers.servers;
     let mut is_failover_checked = false;
     loop {
         let step = bootstrap.next(fresh_nonce)?;
@@ -128,7 +138,7 @@ async fn take_steps(
             }
             Step::Adopt(_) if !is_failover_checked && !bootstrap.is_waived() => {
                 is_failover_checked = true;
-                follow_failovers(bootstrap, servers, registry).await?;
+                failovers.follow(bootstrap, registry).await?;
                 None
             }
             Step::Adopt(view) => {
@@ -147,7 +157,7 @@ async fn take_steps(
                 on_wait(remaining);
             }
             let wake_at = next_poll(bootstrap, caller, now);
-            watch_for_failover(bootstrap, servers, wake_at.min(until)).await;
+            failovers.sleep_until(bootstrap, wake_at.min(until)).await;
         }
         match observe(bootstrap, servers).await {
             Ok(()) => {}
@@ -282,61 +292,6 @@ async fn ask_joining(
         }
     }
     Ok(Ok(latest))
-}
-
-/// Sleeps until `until`, returning early after stopping a former primary (T9).
-///
-/// A former primary that was unreachable at first may respond now, and must be found before
-/// Sentinel demotes it to a replica. Followers watch too, because the leader may have crashed.
-async fn watch_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle], until: Instant) {
-    while clock::now() < until {
-        let next_check = until.min(clock::now() + POLL_INTERVAL);
-        // A server that cannot be stopped restarts the wait at every check.
-        clock::sleep_until(next_check.min(clock::now() + RETRY_DELAY)).await;
-        if check_for_failover(bootstrap, servers, Stop::Serving).await {
-            return;
-        }
-        clock::sleep_until(next_check).await;
-    }
-}
-
-/// Stops any of the `servers` that a failover has replaced during the wait, and makes the next
-/// observation reach its successor (T9).
-async fn follow_failovers(
-    bootstrap: &mut Bootstrap,
-    servers: &[NodeHandle],
-    registry: &NodeRegistry,
-) -> Result<(), Error> {
-    let now = clock::now();
-    for server in servers {
-        server.node.reconnect_if_older(now);
-    }
-    check_for_failover(bootstrap, servers, Stop::All).await;
-    // C11: a configured address that bypasses the view's sentinels stays with the former primary.
-    if let Some(view) = bootstrap.known_view()
-        && view.members().any(|it| names_sentinels(&it.address))
-    {
-        let snapshot = ClusterSnapshot::poll_all(servers).await;
-        if snapshot.answers().any(|(_, status)| was_bypassed(status)) {
-            registry.verify_aliases(view, &snapshot).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Stops former primaries, and reports them to `bootstrap`. Returns true if one was serving.
-async fn check_for_failover(bootstrap: &mut Bootstrap, servers: &[NodeHandle], stop: Stop) -> bool {
-    let stopped = stop_former_primaries(servers, stop).await;
-    if stopped.was_serving {
-        bootstrap.restart_wait();
-    }
-    if let Some(span) = stopped.quarantined_for {
-        bootstrap.on_former_primary(clock::now(), span);
-    }
-    if let Some(view) = stopped.view {
-        bootstrap.learn(view);
-    }
-    stopped.was_serving
 }
 
 /// Sends the new view to the node `name`. Returns true if the node adopted it.

@@ -1,23 +1,36 @@
 //! Stopping the servers that were members before a failover, and still run as primaries
 //! (PROTOCOL T9).
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::clock::StallAwareTimeout;
+use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::documents;
 use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
+use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::error::{Cause, NodeCause};
+use crate::error::{Error, NodeCause};
+use crate::proto::membership::bootstrap::Bootstrap;
 use crate::proto::membership::former_primary;
+use crate::proto::membership::identity::names_sentinels;
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{Answer, NodeErrorKind, Reply, Request};
+use crate::proto::node::message::{Answer, Reply, Request};
+use crate::proto::time::Instant;
 use crate::runtime::random::fresh_nonce;
+use crate::telemetry::events;
 
 /// How long a node may take to find its former primaries.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// How often a waiting bootstrap looks for former primaries (D14).
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The pause before a check. A server that cannot be stopped restarts the wait at every check.
+const MIN_CHECK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Selects the former primaries to quarantine.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,12 +45,93 @@ pub(crate) enum Stop {
 /// What the former primaries knew when they were stopped.
 pub(crate) struct Stopped {
     /// Whether any former primary may have granted locks until now.
-    pub(crate) was_serving: bool,
+    was_serving: bool,
+    /// The errors of those that may still grant locks. Each is named by its address.
+    failures: Vec<NodeCause>,
     /// The shortest time in quarantine among those that served until they were stopped, by this
     /// process or another.
-    pub(crate) quarantined_for: Option<Duration>,
+    quarantined_for: Option<Duration>,
     /// The latest view on any former primary. A lagging replica may have been promoted without it.
     pub(crate) view: Option<View>,
+}
+
+/// Looks for former primaries during one bootstrap.
+pub(crate) struct FailoverWatch<'a> {
+    /// The servers of the bootstrap.
+    pub(crate) servers: &'a [NodeHandle],
+    /// The addresses of the former primaries that a warning has named.
+    reported: BTreeSet<Arc<str>>,
+}
+
+impl<'a> FailoverWatch<'a> {
+    pub(crate) fn new(servers: &'a [NodeHandle]) -> Self {
+        Self {
+            servers,
+            reported: BTreeSet::new(),
+        }
+    }
+
+    /// Stops former primaries, and reports them to `bootstrap`. Returns true if one was serving.
+    pub(crate) async fn check(&mut self, bootstrap: &mut Bootstrap, stop: Stop) -> bool {
+        let stopped = stop_former_primaries(self.servers, stop).await;
+        if stopped.was_serving {
+            bootstrap.restart_wait();
+        }
+        if let Some(span) = stopped.quarantined_for {
+            bootstrap.on_former_primary(clock::now(), span);
+        }
+        if let Some(view) = stopped.view {
+            bootstrap.learn(view);
+        }
+        for failure in stopped.failures {
+            if self.reported.insert(Arc::clone(&failure.node)) {
+                events::old_primary_not_stopped(&failure.node, &failure.cause);
+            }
+        }
+        stopped.was_serving
+    }
+
+    /// Sleeps until `until`, returning early after finding a former primary that serves.
+    ///
+    /// A former primary that was unreachable at first may respond now, and must be found before
+    /// Sentinel demotes it to a replica. Followers watch too, because the leader may have crashed.
+    pub(crate) async fn sleep_until(&mut self, bootstrap: &mut Bootstrap, until: Instant) {
+        while clock::now() < until {
+            let next_check = until.min(clock::now() + CHECK_INTERVAL);
+            clock::sleep_until(next_check.min(clock::now() + MIN_CHECK_PAUSE)).await;
+            if self.check(bootstrap, Stop::Serving).await {
+                return;
+            }
+            clock::sleep_until(next_check).await;
+        }
+    }
+
+    /// Stops any of the servers that a failover has replaced during the wait, and makes the next
+    /// observation reach its successor.
+    pub(crate) async fn follow(
+        &mut self,
+        bootstrap: &mut Bootstrap,
+        registry: &NodeRegistry,
+    ) -> Result<(), Error> {
+        let now = clock::now();
+        for server in self.servers {
+            server.node.reconnect_if_older(now);
+        }
+        self.check(bootstrap, Stop::All).await;
+        // C11: a configured address that bypasses the view's sentinels stays with the former primary.
+        if let Some(view) = bootstrap.known_view()
+            && view.members().any(|it| names_sentinels(&it.address))
+        {
+            let snapshot = ClusterSnapshot::poll_all(self.servers).await;
+            if snapshot
+                .answers()
+                .any(|(_, status)| former_primary::was_bypassed(status))
+            {
+                registry.verify_aliases(view, &snapshot).await?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Quarantines each former primary of `members`. The new nonce also voids a view that a bootstrap
@@ -47,6 +141,7 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
         let lookup = member.node.other_primaries();
         let found = StallAwareTimeout::new(LOOKUP_TIMEOUT).limit(lookup).await;
         found.into_iter().flatten().map(|node| NodeHandle {
+            name: node.address().into(),
             node,
             ..member.clone()
         })
@@ -64,13 +159,18 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
     let requests: Vec<_> = targets.filter_map(stop).collect();
     // A server that refuses has changed, and may have adopted a view just now.
     let has_changed = |answer: &Answer| matches!(answer, Ok(Reply::Refused(_)));
-    let is_full = |it: &NodeCause| match &it.cause {
-        Cause::Failed(error) => error.kind() == NodeErrorKind::Overloaded,
-        _ => false,
-    };
-    let was_serving = send_all(requests).await.iter().any(has_changed)
-        || before.newest().is_some()
-        || before.silent().iter().any(is_full);
+    let asked: Vec<_> = requests.iter().map(|(server, _)| server.clone()).collect();
+    let answers = send_all(requests).await;
+    let was_serving = answers.iter().any(has_changed)
+        || before
+            .statuses
+            .iter()
+            .any(|it| former_primary::may_serve(it.as_ref()));
+    let rejections = asked.iter().zip(answers).filter_map(|(server, answer)| {
+        before.status(&server.name)?.served()?;
+        Some(NodeCause::failed(&server.name, answer.err()?))
+    });
+    let failures = before.silent().iter().cloned().chain(rejections).collect();
     let view = latest_view(&before).await;
     let stopped = before
         .answers()
@@ -84,6 +184,7 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
     });
     Stopped {
         was_serving,
+        failures,
         quarantined_for: quarantined_for.min(),
         view,
     }

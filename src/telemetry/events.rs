@@ -334,6 +334,15 @@ pub(crate) fn sentinel_refused(service: &str, reply: &str) {
     )));
 }
 
+/// A server that a sentinel lists may be an old primary, and cannot be quarantined.
+pub(crate) fn old_primary_not_stopped(address: &str, error: &impl fmt::Display) {
+    const ADVICE: &str = "the wait restarts until it is repaired, demoted or shut down; keep a process waiting until then, or a key can have two holders";
+    warn!(target: VIEW, event = "old_primary_not_stopped", address = %Plain(address), error = %Plain(error), "a possible old primary cannot be stopped; {ADVICE}");
+    notice::print_without_subscriber(&Plain(format_args!(
+        "warning: {address} may be an old primary, and cannot be stopped ({error}); {ADVICE}"
+    )));
+}
+
 /// The cluster has another key prefix than the one that this router was given.
 pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
     error!(target: VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");

@@ -560,7 +560,50 @@ async fn an_old_primary_at_its_client_limit_delays_the_bootstrap() {
     assert!(first.remaining().is_zero() && second.fence() > first.fence());
 }
 
-/// Returns the URL of the replica itself.
+/// The server reports its role, but runs no script.
+#[cfg(feature = "cli")]
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_primary_that_reports_no_status_delays_the_bootstrap_and_is_named() {
+    let watched = Watched::start(1);
+    let _holder = holder_on_the_old_primary(&watched, builder()).await;
+    // Without these rights, Sentinel cannot demote it either.
+    redis::cmd("ACL")
+        .arg(&[
+            "SETUSER",
+            "default",
+            "-@scripting",
+            "-slaveof",
+            "-replicaof",
+        ])
+        .exec(&mut admin(&watched.primary))
+        .unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let times = "ttl = \"1s\"\nmax_ttl = \"1s\"";
+    let text = format!(
+        "[router]\n{times}\n[[node]]\nname = \"a\"\nurl = \"{}\"",
+        watched.url()
+    );
+    std::fs::write(&file, text).unwrap();
+    let wait = format!("{}ms", (2 * MAX_TTL + ms(2_000)).as_millis());
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_ringlock"))
+        .arg("--config")
+        .arg(file.path())
+        .args(["exec", "--wait", &wait, "other", "--", "true"])
+        .output()
+        .unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let port = fact(&watched.primary, "tcp_port").unwrap();
+    let warnings = stderr
+        .lines()
+        .filter(|it| it.contains("cannot be stopped") && it.contains(&port));
+    assert_eq!(
+        (output.status.code(), warnings.count()),
+        (Some(3), 1),
+        "{stderr}"
+    );
+}
+
+/// Returns the URL of `server` itself.
 fn direct_url(watched: &Watched, server: &RedisServer) -> String {
     // A process without a sentinel URL has no password for the sentinels.
     let mut open = redis::cmd("ACL");

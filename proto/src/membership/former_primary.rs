@@ -14,6 +14,12 @@ const STOPPED: &str = "-stopped";
 /// It may be a replica whose promotion has not been announced yet.
 const BYPASSED: &str = "-bypassed";
 
+/// Returns true if a former primary may be granting locks. `status` is `None` if STATUS has failed,
+/// which proves nothing about the connections that other clients have open.
+pub fn may_serve(status: Option<&NodeStatus>) -> bool {
+    status.is_none_or(|it| it.served().is_some())
+}
+
 /// Returns the request that quarantines a former primary under a nonce made from `fresh`. `None`
 /// if the server has no state.
 pub fn stop(status: &NodeStatus, fresh: &str) -> Option<Request> {

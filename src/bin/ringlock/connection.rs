@@ -147,13 +147,15 @@ fn announcer(
     }
 }
 
+/// The next step after a command has stopped waiting for a bootstrap.
+pub(crate) const RESUME_ADVICE: &str = "run the command again: the wait continues; but if an old primary could not be stopped, first see \"Failovers\" in the guide's chapter on servers";
+
 fn not_ready(remaining: Option<Duration>) -> Failure {
     let left = remaining.map_or_else(String::new, |left| format!(", in {}", span(left)));
     let message = format!(
         "the cluster is not ready: it starts serving once all earlier locks have expired{left}"
     );
-    Failure::new(Exit::Failed, message)
-        .next("run the command again: the wait continues and does not start over")
+    Failure::new(Exit::Failed, message).next(RESUME_ADVICE)
 }
 
 pub(crate) fn connect_fail_fast(config: &mut Config) {

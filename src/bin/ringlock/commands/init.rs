@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, ClusterSnapshot, key_prefix};
 use crate::config_source::{ConfigSource, SourceOptions};
-use crate::connection::{connect_fail_fast, refuse_memory};
+use crate::connection::{RESUME_ADVICE, connect_fail_fast, refuse_memory};
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
@@ -163,7 +163,7 @@ pub(crate) async fn connect(
         exit = interrupts.recv() => {
             let message = "interrupted: the bootstrap has not finished";
             Err(Failure::new(exit, message)
-                .next("run the command again: the wait continues and does not start over"))
+                .next(RESUME_ADVICE))
         }
     }
 }

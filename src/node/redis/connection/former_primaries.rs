@@ -35,8 +35,9 @@ const SERVER_TIMEOUT: Duration = Duration::from_millis(800);
 const MAX_SERVERS: usize = 256;
 
 /// Returns the servers of the service at `address` that are primaries although the sentinels
-/// name another one. Servers and sentinels that do not answer are left out. A server at its client
-/// limit is included, because it may be a primary for the clients that it has.
+/// name another one. Servers and sentinels that do not answer are left out. A server that reports
+/// its client limit is included, because it may be a primary for the clients that it has. One that only
+/// closes the connection is not: a proxy for a dead server would block every bootstrap (D14).
 pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
     let ConnectTarget::Service(service) = &address.target else {
         return Vec::new();
