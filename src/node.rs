@@ -38,6 +38,19 @@ pub type Watchlist = Watchers;
 /// How often a sealed node is asked whether it has restarted, unless it reports that.
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The result of a search for the former primaries of a node.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct OtherPrimaries {
+    /// The servers that are still primaries, or may be.
+    pub(crate) running: Vec<Arc<dyn Node>>,
+    /// The time since the sentinels last saw any other server as a primary, or first listed it. `None`
+    /// if no sentinel lists another server.
+    pub(crate) last_seen: Option<Duration>,
+    /// Whether the search is incomplete because the process has run out of file descriptors.
+    pub(crate) lacks_descriptors: bool,
+}
+
 /// One lock server.
 ///
 /// A release takes effect after the acquire of the same token. Requests that
@@ -147,8 +160,8 @@ pub trait Node: fmt::Debug + Send + Sync {
     /// Returns other servers that may have been this node before a failover and are still
     /// primaries. A bootstrap stops them before it counts its wait.
     #[doc(hidden)]
-    fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {
-        Box::pin(std::future::ready(Vec::new()))
+    fn other_primaries(&self) -> BoxFuture<'_, OtherPrimaries> {
+        Box::pin(std::future::ready(OtherPrimaries::default()))
     }
 
     /// Replaces a connection that was made before `time`, because the node's address may lead

@@ -18,7 +18,7 @@ use crate::cow::Shared;
 use crate::faults;
 use crate::network::Address;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Aim, Loss, Mutant, Scenario, Source, at, starter_clock};
+use crate::scenario::{Aim, Loss, Mutant, Scenario, Source, at, span, starter_clock};
 use crate::scenarios::{BASE, each_holds};
 use crate::world::{Explored, World};
 
@@ -103,6 +103,15 @@ pub(crate) const NEVER_STOPPED: Scenario = Scenario {
     name: "the old primary cannot be stopped",
     loss: Some(Loss::SlowFormerPrimary),
     starters: &[1],
+    ..STOPPED_LATE
+};
+
+/// The old primary is demoted while no starter is checking it, or before the one that has stopped it
+/// has restarted the other one's wait.
+pub(crate) const DEMOTED_UNSEEN: Scenario = Scenario {
+    name: "the old primary is demoted unseen",
+    loss: Some(Loss::FailoverAndDemotion),
+    losses: 2,
     ..STOPPED_LATE
 };
 
@@ -344,6 +353,14 @@ impl World {
         }
     }
 
+    /// The owner fails over, or its old primary is demoted. An empty server stands for the replica.
+    pub(crate) fn fail_over_or_demote(&mut self) {
+        match &mut self.replaced {
+            Some(replaced) => *replaced = (Shared::new(LockTable::new("demoted")), self.tick),
+            None => self.fail_over(0),
+        }
+    }
+
     /// Promotes and quarantines the owner's replica, or makes that server the owner.
     pub(crate) fn promote_or_announce(&mut self) {
         if let Some(promoted) = self.promoted.take() {
@@ -387,9 +404,16 @@ impl Explored {
         let tick = world.tick;
         let is_found = (self.scenario.finds_replaced_from).is_some_and(|from| tick >= from)
             && !self.scenario.is(Mutant::ReplacedIgnored);
-        let Some((table, _)) = world.replaced.as_mut().filter(|_| is_found) else {
+        let Some((table, since)) = world.replaced.as_mut().filter(|_| is_found) else {
             return;
         };
+        if faults::status(table).nonce.is_none() {
+            // A starter may have paused before any step, so it always uses the sentinels' report.
+            if !self.scenario.is(Mutant::DemotionIgnored) {
+                bootstrap.on_former_primary(starter_clock(tick), span(tick - *since));
+            }
+            return;
+        }
         if self.scenario.loss == Some(Loss::SlowFormerPrimary) {
             if former_primary::may_serve(None) && !self.scenario.is(Mutant::SilentPrimaryIgnored) {
                 bootstrap.restart_wait();
@@ -466,6 +490,8 @@ each_holds! {
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failback_breaks_no_claim: FAILBACK,
     a_slow_old_primary_breaks_no_claim: NEVER_STOPPED,
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
+    an_unseen_demotion_breaks_no_claim: DEMOTED_UNSEEN,
     a_late_announcement_breaks_no_claim: UNANNOUNCED,
     a_shorter_max_ttl_breaks_no_claim: STALE_FILE,
     a_shorter_max_ttl_at_a_snapshot_breaks_no_claim: STALE_FILE_ALONE,

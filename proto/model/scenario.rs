@@ -55,6 +55,8 @@ pub(crate) enum Loss {
     LaggingReplica,
     /// Like `Failover`, but the old primary reports only its role, and is demoted after that.
     SlowFormerPrimary,
+    /// A failover. Sentinel demotes the old primary at any later time, which erases its nonce.
+    FailoverAndDemotion,
     /// Like `Failover`, but an empty server replaces the owner.
     Replacement,
     /// Another incarnation with every write, which a process may re-stamp.
@@ -506,6 +508,8 @@ pub(crate) enum Mutant {
     StoppedServerIgnored,
     /// A bootstrap assumes that a former primary serves no view if its STATUS fails.
     SilentPrimaryIgnored,
+    /// A bootstrap does not ask the sentinels when a former primary was demoted.
+    DemotionIgnored,
     /// A bootstrap stops a former primary, but does not read its view.
     FormerPrimaryViewIgnored,
     /// A bootstrap counts the quarantine of a former primary that is the node again.

@@ -278,6 +278,7 @@ impl Explored {
             }
             Some(Loss::Failover | Loss::SlowFormerPrimary) => world.fail_over(to),
             Some(Loss::UnannouncedPromotion) => world.promote_or_announce(),
+            Some(Loss::FailoverAndDemotion) => world.fail_over_or_demote(),
             Some(Loss::Failback) => world.fail_over_or_back(),
             Some(Loss::Replacement) => {
                 world.fail_over(to);

@@ -424,7 +424,9 @@ impl Explored {
                 {
                     acts.push(Act::Lose(to, Entries::Gone));
                 }
-                Some(Loss::UnannouncedPromotion) if world.losses < scenario.losses => {
+                Some(Loss::UnannouncedPromotion | Loss::FailoverAndDemotion)
+                    if world.losses < scenario.losses =>
+                {
                     acts.push(Act::Lose(to, Entries::Gone));
                 }
                 Some(Loss::Failback)

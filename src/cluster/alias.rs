@@ -17,7 +17,7 @@ use crate::clock;
 use crate::cluster::fan_out::STEP_TIMEOUT;
 use crate::config::{ConfigError, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
-use crate::node::{self, Interest, Node, RecallSink, ReplyTo, Watch};
+use crate::node::{self, Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::identity::{
     AliasEvidence, are_from_one_server, differing_databases, identifies, is_listed,
@@ -239,17 +239,17 @@ impl Node for AliasedNode {
         self.current().uptime_if_durable()
     }
 
-    fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {
+    fn other_primaries(&self) -> BoxFuture<'_, OtherPrimaries> {
         Box::pin(async {
             // Only one of the two addresses may name the sentinels that know those servers.
-            let mut found = self.current().other_primaries().await;
-            if let Some(direct) = self
-                .direct
-                .get()
-                .filter(|_| found.is_empty() && !self.is_direct())
-            {
-                found = direct.other_primaries().await;
-            }
+            let own = self.current().other_primaries().await;
+            let unused = self.direct.get().filter(|_| !self.is_direct());
+            let Some(direct) = unused.filter(|_| own.running.is_empty() && !own.lacks_descriptors)
+            else {
+                return own;
+            };
+            let mut found = direct.other_primaries().await;
+            found.last_seen = found.last_seen.into_iter().chain(own.last_seen).min();
             found
         })
     }

@@ -94,11 +94,14 @@ pub(crate) async fn run(
         )
         .await?;
         // T9: a promoted server may reject writes until the former primary is its replica. By then,
-        // only this process has the later view.
+        // only this process may know that server's view, and when it last served.
         let now = clock::now();
-        if !bootstrap.must_store_view()
-            || now >= *retry_until.get_or_insert(now + LATER_VIEW_TIMEOUT)
-        {
+        let keeps_view = bootstrap.must_store_view()
+            && now < *retry_until.get_or_insert(now + LATER_VIEW_TIMEOUT);
+        let keeps_restart = failovers
+            .restarted_at
+            .is_some_and(|at| bootstrap.must_store_restart(at, now));
+        if !keeps_view && !keeps_restart {
             return Ok(outcome);
         }
         failovers

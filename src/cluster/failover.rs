@@ -48,6 +48,10 @@ pub(crate) struct Stopped {
     was_serving: bool,
     /// The errors of those that may still grant locks. Each is named by its address.
     failures: Vec<NodeCause>,
+    /// Whether the process could not open the connections to look for all of them.
+    is_incomplete: bool,
+    /// For each member, the time since its sentinels last saw another primary.
+    last_seen: Vec<Option<Duration>>,
     /// The shortest time in quarantine among those that served until they were stopped, by this
     /// process or another.
     quarantined_for: Option<Duration>,
@@ -59,26 +63,46 @@ pub(crate) struct Stopped {
 pub(crate) struct FailoverWatch<'a> {
     /// The servers of the bootstrap.
     pub(crate) servers: &'a [NodeHandle],
+    /// When a check last restarted the wait.
+    pub(crate) restarted_at: Option<Instant>,
     /// The addresses of the former primaries that a warning has named.
     reported: BTreeSet<Arc<str>>,
+    /// Whether a warning has reported an incomplete check.
+    is_incomplete_reported: bool,
+    /// For each server, the start of the last check that its sentinels have answered.
+    checked_at: Vec<Option<Instant>>,
 }
 
 impl<'a> FailoverWatch<'a> {
     pub(crate) fn new(servers: &'a [NodeHandle]) -> Self {
         Self {
             servers,
+            restarted_at: None,
             reported: BTreeSet::new(),
+            is_incomplete_reported: false,
+            checked_at: vec![None; servers.len()],
         }
     }
 
-    /// Stops former primaries, and reports them to `bootstrap`. Returns true if one was serving.
+    /// Stops former primaries, and reports them to `bootstrap`. Returns true if the wait has restarted.
     pub(crate) async fn check(&mut self, bootstrap: &mut Bootstrap, stop: Stop) -> bool {
+        let began = clock::now();
         let stopped = stop_former_primaries(self.servers, stop).await;
-        if stopped.was_serving {
+        let now = clock::now();
+        let may_have_served = stopped.was_serving || stopped.is_incomplete;
+        if may_have_served {
             bootstrap.restart_wait();
+            self.restarted_at = Some(now);
+        }
+        for (checked_at, last_seen) in self.checked_at.iter_mut().zip(stopped.last_seen) {
+            if let Some(span) = last_seen
+                && former_primary::may_have_missed_demotion(checked_at.replace(began), now)
+            {
+                bootstrap.on_former_primary(now, span);
+            }
         }
         if let Some(span) = stopped.quarantined_for {
-            bootstrap.on_former_primary(clock::now(), span);
+            bootstrap.on_former_primary(now, span);
         }
         if let Some(view) = stopped.view {
             bootstrap.learn(view);
@@ -88,7 +112,10 @@ impl<'a> FailoverWatch<'a> {
                 events::old_primary_not_stopped(&failure.node, &failure.cause);
             }
         }
-        stopped.was_serving
+        if stopped.is_incomplete && !std::mem::replace(&mut self.is_incomplete_reported, true) {
+            events::failover_check_failed();
+        }
+        may_have_served
     }
 
     /// Sleeps until `until`, returning early after finding a former primary that serves.
@@ -137,16 +164,22 @@ impl<'a> FailoverWatch<'a> {
 /// Quarantines each former primary of `members`. The new nonce also voids a view that a bootstrap
 /// is about to send to such a server.
 pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -> Stopped {
-    let lookups = members.iter().map(async |member| {
-        let lookup = member.node.other_primaries();
-        let found = StallAwareTimeout::new(LOOKUP_TIMEOUT).limit(lookup).await;
-        found.into_iter().flatten().map(|node| NodeHandle {
+    let searches = members.iter().map(async |member| {
+        let search = member.node.other_primaries();
+        StallAwareTimeout::new(LOOKUP_TIMEOUT)
+            .limit(search)
+            .await
+            .unwrap_or_default()
+    });
+    let searches = join_all(searches).await;
+    let handles = members.iter().zip(&searches).flat_map(|(member, found)| {
+        found.running.iter().map(|node| NodeHandle {
             name: node.address().into(),
-            node,
+            node: Arc::clone(node),
             ..member.clone()
         })
     });
-    let former: Vec<NodeHandle> = join_all(lookups).await.into_iter().flatten().collect();
+    let former: Vec<NodeHandle> = handles.collect();
     let before = ClusterSnapshot::poll_all(&former).await;
     let stop = |(server, status): (&NodeHandle, _)| {
         Some((
@@ -185,6 +218,8 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
     Stopped {
         was_serving,
         failures,
+        last_seen: searches.iter().map(|it| it.last_seen).collect(),
+        is_incomplete: searches.iter().any(|it| it.lacks_descriptors),
         quarantined_for: quarantined_for.min(),
         view,
     }

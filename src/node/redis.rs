@@ -27,7 +27,7 @@ use self::connection::former_primaries::former_primaries;
 use self::connection::state_age::StoredTime;
 use self::pipeline::state::Pipeline;
 use self::tracking::Tracker;
-use super::{Interest, Node, RecallSink, ReplyTo, Watch};
+use super::{Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Watch};
 use crate::clock;
 use crate::clock::paused::RealTime;
 use crate::config::node_url::ignored_fields;
@@ -236,14 +236,13 @@ impl Node for RedisNode {
         Box::pin(data_age::uptime_if_durable(&self.address))
     }
 
-    fn other_primaries(&self) -> BoxFuture<'_, Vec<Arc<dyn Node>>> {
+    fn other_primaries(&self) -> BoxFuture<'_, OtherPrimaries> {
         Box::pin(async {
             let start = |address: Address| {
                 let (name, options) = (address.to_string(), self.options.clone());
                 Arc::new(Self::start(&name, Arc::new(address), options)) as Arc<dyn Node>
             };
-            let found = former_primaries(&self.address).await;
-            found.into_iter().map(start).collect()
+            former_primaries(&self.address, start).await
         })
     }
 

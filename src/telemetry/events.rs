@@ -343,6 +343,13 @@ pub(crate) fn old_primary_not_stopped(address: &str, error: &impl fmt::Display) 
     )));
 }
 
+/// A bootstrap has no file descriptors left to look for old primaries.
+pub(crate) fn failover_check_failed() {
+    const MESSAGE: &str = "cannot look for an old primary: too many open files; the wait restarts until this process can open more connections";
+    warn!(target: VIEW, event = "failover_check_failed", "{MESSAGE}");
+    notice::print_without_subscriber(&format_args!("warning: {MESSAGE}"));
+}
+
 /// The cluster has another key prefix than the one that this router was given.
 pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
     error!(target: VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");

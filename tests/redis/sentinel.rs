@@ -560,6 +560,95 @@ async fn an_old_primary_at_its_client_limit_delays_the_bootstrap() {
     assert!(first.remaining().is_zero() && second.fence() > first.fence());
 }
 
+/// The wait begins while the old primary is frozen, and no process is waiting when it resumes.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_wait_counts_from_a_demotion_that_no_process_has_seen() {
+    let watched = Watched::start(1);
+    let holder = builder().node("a", watched.url()).connect().await.unwrap();
+    holder.shutdown().await;
+    let old_url = format!("{}?pass={PASSWORD}", watched.primary.url());
+    watched.primary.freeze();
+    let promoted = fact(&watched.replica, "tcp_port").unwrap();
+    let old_primary = || {
+        watched.sentinels[0]
+            .replicas()
+            .into_iter()
+            .find(|it| it["port"] != promoted)
+    };
+    wait_until(FAILOVER_TIMEOUT, "the failover has ended", || {
+        old_primary().is_some()
+    });
+    let interrupted = tokio::spawn(builder().node("a", watched.url()).connect());
+    wait_until(TEST_TIMEOUT, "the bootstrap has begun", || {
+        !exists(&watched.replica, "ringlock!id")
+    });
+    interrupted.abort();
+    assert!(interrupted.await.is_err());
+    watched.primary.thaw();
+    let holder = builder()
+        .init(Init::Never)
+        .node("a", old_url)
+        .connect()
+        .await
+        .unwrap();
+    let first = granted(&holder, "job").await;
+    tokio::time::timeout(FAILOVER_TIMEOUT, async {
+        // The extends fail once Sentinel has demoted the server.
+        while first.extend().await.is_ok() {
+            tokio::time::sleep(ms(50)).await;
+        }
+    })
+    .await
+    .unwrap();
+    let rival = builder().node("a", watched.url()).connect().await.unwrap();
+    let _second = granted(&rival, "job").await;
+    assert_eq!(first.remaining(), Duration::ZERO, "two hold it");
+}
+
+/// The sentinel cannot see that the old primary serves, so only the waiting process knows.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_of_the_wait_is_kept_while_the_new_primary_rejects_writes() {
+    let mut watched = Watched::start(1);
+    let first = holder_on_the_old_primary(&watched, builder()).await;
+    let limit = ["SET", "maxclients", "1"];
+    redis::cmd("CONFIG")
+        .arg(&limit)
+        .exec(&mut admin(&watched.primary))
+        .unwrap();
+    let rival = builder().configure(|config| config.router.connect_timeout = ms(2_000));
+    let mut rival = tokio::spawn(rival.node("a", watched.url()).connect());
+    wait_until(TEST_TIMEOUT, "the bootstrap has begun", || {
+        !exists(&watched.replica, "ringlock!id")
+    });
+    require_replicas(&watched.replica, "1");
+    // The wait that the new primary has stored runs out.
+    let ended = tokio::time::timeout(MAX_TTL + ms(500), &mut rival).await;
+    assert!(ended.is_err(), "{ended:?}");
+    watched.primary.kill();
+    await_errors(&watched.replica, "NOREPLICAS");
+    require_replicas(&watched.replica, "0");
+    let _second = granted(&rival.await.unwrap().unwrap(), "job").await;
+    assert_eq!(first.remaining(), Duration::ZERO, "two hold it");
+}
+
+/// The lowest limits fail the connect, and the highest suffice for the check.
+#[cfg(feature = "cli")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_without_enough_file_descriptors_reports_the_failed_check() {
+    let watched = Watched::start(1);
+    let _holder = holder_on_the_old_primary(&watched, builder()).await;
+    let warns = |limit: u32| {
+        let script = format!("ulimit -n {limit}; exec \"$0\" exec --wait 1s other -- true");
+        let output = std::process::Command::new("sh")
+            .args(["-c", &script, env!("CARGO_BIN_EXE_ringlock")])
+            .env("RINGLOCK_NODES", watched.url())
+            .output()
+            .unwrap();
+        String::from_utf8_lossy(&output.stderr).contains("cannot look for an old primary")
+    };
+    assert!((9..20).any(warns));
+}
+
 /// The server reports its role, but runs no script.
 #[cfg(feature = "cli")]
 #[tokio::test(flavor = "multi_thread")]

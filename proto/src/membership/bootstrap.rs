@@ -97,7 +97,7 @@ pub struct Bootstrap {
     ballot: Ballot,
     /// The nodes outside `servers` that an accepted view names, until they have been asked.
     joining: Vec<Node>,
-    /// The latest reading of a stopped former primary: when it was received, and for how long the
+    /// The latest reading of a former primary: when it was received, and for how long the
     /// server had certainly granted nothing.
     former_primary_idle: Option<(Instant, Duration)>,
     stopped: Option<StopReason>,
@@ -151,8 +151,7 @@ impl Bootstrap {
         self.is_outdated = true;
     }
 
-    /// Records that a [stopped](crate::membership::former_primary::was_stopped) former primary had
-    /// been quarantined for `span` by `now` (T9). Of several, pass the shortest.
+    /// Records that a stopped or demoted former primary had granted nothing for `span` by `now` (T9).
     pub fn on_former_primary(&mut self, now: Instant, span: Duration) {
         let reading = (now, certainly_passed(span));
         let readings = self.former_primary_idle.into_iter().chain([reading]);
@@ -183,6 +182,15 @@ impl Bootstrap {
         self.has_later_view
             && self.stopped.is_none()
             && self.next_unclaimed(self.requirements()).is_some()
+    }
+
+    /// Returns true if a server has yet to store that the wait was [restarted](Self::restart_wait) at
+    /// `restarted_at`, and earlier leases may still be valid. Another bootstrap could then count too much
+    /// time, so a failed request should not end this one.
+    pub fn must_store_restart(&self, restarted_at: Instant, now: Instant) -> bool {
+        self.stopped.is_none()
+            && self.servers.iter().any(Server::must_restart_wait)
+            && now < restarted_at + with_drift_margin(self.requirements().wait)
     }
 
     /// Returns the latest view that this process knows.

@@ -4,6 +4,8 @@
 //! attempt. Alternatives start staggered, and a silent connection is hedged with another, so that
 //! one dead end does not use up the time.
 
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -22,11 +24,15 @@ const STAGGER_DELAY: Duration = Duration::from_millis(250);
 /// The minimum duration of an attempt. It continues even if the router's connect has timed out.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The operating system's errors for too many open files: WSAEMFILE, or ENFILE and EMFILE.
+const NO_DESCRIPTORS: &[i32] = if cfg!(windows) { &[10_024] } else { &[23, 24] };
+
 /// An attempt at a connection.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub(crate) deadline: Instant,
     step: Mutex<&'static str>,
+    lacks_descriptors: AtomicBool,
 }
 
 impl Attempt {
@@ -40,6 +46,7 @@ impl Attempt {
         Self {
             deadline,
             step: Mutex::new("connecting"),
+            lacks_descriptors: AtomicBool::new(false),
         }
     }
 
@@ -51,6 +58,21 @@ impl Attempt {
     /// Records that the attempt has reached `step`.
     pub(crate) fn set_step(&self, step: &'static str) {
         *self.step.lock() = step;
+    }
+
+    /// Records an `error` from opening a socket or looking up a name.
+    pub(crate) fn record_error(&self, error: &io::Error) {
+        if error
+            .raw_os_error()
+            .is_some_and(|code| NO_DESCRIPTORS.contains(&code))
+        {
+            self.lacks_descriptors.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns true if a step has failed for lack of file descriptors, which says nothing about the server.
+    pub(crate) fn lacks_descriptors(&self) -> bool {
+        self.lacks_descriptors.load(Ordering::Relaxed)
     }
 
     /// Returns a timeout error that names the current step.

@@ -3,6 +3,7 @@
 //! Sentinel leaves an old primary running for some seconds before it makes it a replica, and
 //! clients with open connections go on using it.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
+use crate::node::{Node, OtherPrimaries};
 use crate::proto::node::message::NodeErrorKind;
 use crate::telemetry::events;
 
@@ -30,6 +32,9 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long the servers that they name may take.
 const SERVER_TIMEOUT: Duration = Duration::from_millis(800);
 
+/// How long a server may have run after its last reply to a sentinel, which pings about once a second.
+const MAX_PING_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The most servers of one service that are asked (D14). Sentinel also lists the replicas that are
 /// long gone.
 const MAX_SERVERS: usize = 256;
@@ -38,19 +43,28 @@ const MAX_SERVERS: usize = 256;
 /// name another one. Servers and sentinels that do not answer are left out. A server that reports
 /// its client limit is included, because it may be a primary for the clients that it has. One that only
 /// closes the connection is not: a proxy for a dead server would block every bootstrap (D14).
-pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
+pub(crate) async fn former_primaries(
+    address: &Address,
+    connect: impl Fn(Address) -> Arc<dyn Node>,
+) -> OtherPrimaries {
     let ConnectTarget::Service(service) = &address.target else {
-        return Vec::new();
+        return OtherPrimaries::default();
     };
-    let attempt = Attempt::until(clock::now() + SENTINEL_TIMEOUT);
-    let (current, listed) = tokio::join!(service.primary(&attempt), service.all_servers(&attempt));
+    let lookup = Attempt::until(clock::now() + SENTINEL_TIMEOUT);
+    let (current, mut listed) =
+        tokio::join!(service.primary(&lookup), service.all_servers(&lookup));
     let Some(current) = current.ok().and_then(|place| place.endpoint()) else {
-        return Vec::new();
+        return OtherPrimaries {
+            lacks_descriptors: lookup.lacks_descriptors(),
+            ..OtherPrimaries::default()
+        };
     };
+    listed.retain(|it| it.endpoint != current);
+    let last_seen = listed.iter().map(|it| it.since_primary).min();
     let mut servers: Vec<Endpoint> = Vec::new();
-    for server in listed {
-        if server != current && !servers.contains(&server) && servers.len() < MAX_SERVERS {
-            servers.push(server);
+    for ListedServer { endpoint, .. } in listed {
+        if !servers.contains(&endpoint) && servers.len() < MAX_SERVERS {
+            servers.push(endpoint);
         }
     }
     let attempt = Attempt::until(clock::now() + SERVER_TIMEOUT);
@@ -73,12 +87,16 @@ pub(crate) async fn former_primaries(address: &Address) -> Vec<Address> {
     let current = current.and_then(|(run_id, _)| run_id);
     let others = others.into_iter().flatten();
     let former = others.filter(|(run_id, _)| run_id.is_none() || *run_id != current);
-    former.map(|(_, address)| address).collect()
+    OtherPrimaries {
+        running: former.map(|(_, address)| connect(address)).collect(),
+        last_seen,
+        lacks_descriptors: lookup.lacks_descriptors() || attempt.lacks_descriptors(),
+    }
 }
 
 impl Service {
     /// Returns the servers that the sentinels list, with repetitions.
-    async fn all_servers(&self, attempt: &Attempt) -> Vec<Endpoint> {
+    async fn all_servers(&self, attempt: &Attempt) -> Vec<ListedServer> {
         let sentinels = self.sentinels.all.iter();
         let mut lists: FuturesUnordered<_> =
             sentinels.map(|it| self.servers(it, attempt)).collect();
@@ -95,7 +113,7 @@ impl Service {
 
     /// Returns every server of the service that `sentinel` knows. While a failover is in
     /// progress the old primary is still the service's master, and afterward a replica.
-    async fn servers(&self, sentinel: &Address, attempt: &Attempt) -> Option<Vec<Endpoint>> {
+    async fn servers(&self, sentinel: &Address, attempt: &Attempt) -> Option<Vec<ListedServer>> {
         let opened = Exchange::open_at(sentinel, &sentinel.target, attempt).await;
         let write = |out: &mut Vec<u8>| {
             for question in [&b"MASTER"[..], b"REPLICAS"] {
@@ -112,25 +130,75 @@ impl Service {
                 events::sentinel_refused(&self.name, &String::from_utf8_lossy(reply));
             }
         }
-        Some(endpoints(&answers))
+        Some(ListedServer::parse_all(&answers))
     }
 }
 
-/// Reads the `ip` and `port` fields of each server in the replies of a sentinel.
-fn endpoints(replies: &[u8]) -> Vec<Endpoint> {
-    let mut values = Replies::new(replies);
-    let mut texts = Vec::new();
-    while let Some(value) = values.next() {
-        if let Value::Bulk(text) = value {
-            texts.push(String::from_utf8_lossy(text));
+/// A server of a service, as one sentinel describes it.
+struct ListedServer {
+    endpoint: Endpoint,
+    /// The time since the sentinel last saw it as a primary, or first listed it.
+    since_primary: Duration,
+}
+
+impl ListedServer {
+    /// Reads the servers from the replies to `SENTINEL MASTER` and `SENTINEL REPLICAS`.
+    fn parse_all(replies: &[u8]) -> Vec<Self> {
+        let mut values = Replies::new(replies);
+        let mut records = vec![Vec::new()];
+        while let Some(value) = values.next() {
+            match (value, records.last_mut()) {
+                (Value::Bulk(text), Some(record)) => record.push(text),
+                // An array header begins the next server.
+                _ => records.push(Vec::new()),
+            }
         }
+        records.iter().filter_map(|it| Self::parse(it)).collect()
     }
-    let endpoint = |fields: &[_]| match fields {
-        [ip, host, port, number] if ip == "ip" && port == "port" => Some(Endpoint {
-            host: String::from(std::borrow::Cow::clone(host)),
-            port: number.parse().ok()?,
-        }),
-        _ => None,
-    };
-    texts.windows(4).filter_map(endpoint).collect()
+
+    /// Reads one server from alternating field names and values.
+    fn parse(record: &[&[u8]]) -> Option<Self> {
+        let field = |name: &str| {
+            let pair = record
+                .chunks_exact(2)
+                .find(|pair| pair[0] == name.as_bytes())?;
+            std::str::from_utf8(pair[1]).ok()
+        };
+        // A missing or negative time counts as zero, which is the safe value.
+        let age =
+            |name| Duration::from_millis(field(name).and_then(|it| it.parse().ok()).unwrap_or(0));
+        Some(Self {
+            endpoint: Endpoint {
+                host: field("ip")?.into(),
+                port: field("port")?.parse().ok()?,
+            },
+            since_primary: match field("role-reported") {
+                Some("slave" | "replica") => age("role-reported-time"),
+                _ => age("last-ok-ping-reply").saturating_sub(MAX_PING_INTERVAL),
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_counts_from_its_role_change_and_a_primary_from_its_last_ping() {
+        let mut replies = b"*3\r\n".to_vec();
+        for (role, changed) in [("slave", "7000"), ("master", "7000"), ("slave", "-5")] {
+            let record = format!(
+                "ip 127.0.0.1 port 1 last-ok-ping-reply 5000 role-reported {role} role-reported-time {changed}"
+            );
+            let fields: Vec<_> = record.split(' ').map(str::as_bytes).collect();
+            command(&mut replies, &fields);
+        }
+        let servers = ListedServer::parse_all(&replies);
+        let ages: Vec<_> = servers
+            .iter()
+            .map(|it| it.since_primary.as_secs())
+            .collect();
+        assert_eq!(ages, [7, 3, 0]);
+    }
 }
