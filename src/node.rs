@@ -51,6 +51,19 @@ pub struct OtherPrimaries {
     pub(crate) lacks_descriptors: bool,
 }
 
+impl OtherPrimaries {
+    /// Combines the searches through two addresses of one node.
+    pub(crate) fn merge(mut self, other: Self) -> Self {
+        // A server that both have found would refuse its second quarantine, and so restart the wait.
+        if self.running.is_empty() {
+            self.running = other.running;
+        }
+        self.last_seen = self.last_seen.into_iter().chain(other.last_seen).min();
+        self.lacks_descriptors |= other.lacks_descriptors;
+        self
+    }
+}
+
 /// One lock server.
 ///
 /// A release takes effect after the acquire of the same token. Requests that
@@ -158,7 +171,8 @@ pub trait Node: fmt::Debug + Send + Sync {
     }
 
     /// Returns other servers that may have been this node before a failover and are still
-    /// primaries. A bootstrap stops them before it counts its wait.
+    /// primaries. A bootstrap stops them before it counts its wait. The search must limit its own
+    /// duration, because a caller that canceled it would lose the servers found so far.
     #[doc(hidden)]
     fn other_primaries(&self) -> BoxFuture<'_, OtherPrimaries> {
         Box::pin(std::future::ready(OtherPrimaries::default()))

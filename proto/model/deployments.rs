@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use ringlock_proto::membership::bootstrap::Bootstrap;
+use ringlock_proto::membership::bootstrap::{Bootstrap, CheckResult, FailoverChecks};
 use ringlock_proto::membership::data_loss::OnDataLoss;
 use ringlock_proto::membership::former_primary;
 use ringlock_proto::membership::placeholder::excluded_at;
@@ -104,6 +104,13 @@ pub(crate) const NEVER_STOPPED: Scenario = Scenario {
     loss: Some(Loss::SlowFormerPrimary),
     starters: &[1],
     ..STOPPED_LATE
+};
+
+/// The starter has no file descriptor to look for the old primary.
+pub(crate) const FAILED_CHECK: Scenario = Scenario {
+    name: "the check for an old primary fails",
+    loss: Some(Loss::FailoverAndFailedCheck),
+    ..NEVER_STOPPED
 };
 
 /// The old primary is demoted while no starter is checking it, or before the one that has stopped it
@@ -407,36 +414,36 @@ impl Explored {
         let Some((table, since)) = world.replaced.as_mut().filter(|_| is_found) else {
             return;
         };
-        if faults::status(table).nonce.is_none() {
-            // A starter may have paused before any step, so it always uses the sentinels' report.
-            if !self.scenario.is(Mutant::DemotionIgnored) {
-                bootstrap.on_former_primary(starter_clock(tick), span(tick - *since));
-            }
-            return;
-        }
-        if self.scenario.loss == Some(Loss::SlowFormerPrimary) {
-            if former_primary::may_serve(None) && !self.scenario.is(Mutant::SilentPrimaryIgnored) {
-                bootstrap.restart_wait();
-            }
+        let (scenario, status) = (&self.scenario, faults::status(table));
+        let mut result = CheckResult::default();
+        if status.nonce.is_none() {
+            let last_seen = (!scenario.is(Mutant::DemotionIgnored)).then(|| span(tick - *since));
+            result.last_seen.push(last_seen);
+        } else if scenario.loss == Some(Loss::SlowFormerPrimary) {
+            result.was_serving =
+                former_primary::may_serve(None) && !scenario.is(Mutant::SilentPrimaryIgnored);
             world.replaced = None;
-            return;
+        } else if scenario.loss == Some(Loss::FailoverAndFailedCheck) {
+            result.is_incomplete = !scenario.is(Mutant::FailedCheckIgnored);
+            world.replaced = None;
+        } else {
+            result.was_serving = former_primary::may_serve(Some(&status));
+            if result.was_serving {
+                let stop = former_primary::stop(&status, "former").unwrap();
+                table.update(|table| drop(table.apply(at(tick), &stop)));
+            } else if former_primary::was_stopped(&status)
+                && !scenario.is(Mutant::StoppedServerIgnored)
+                && let Reply::PriorState(prior) = faults::ask(table, at(tick), &Request::PriorState)
+            {
+                result.quarantined_for = prior.quarantined_for;
+            }
+            if !scenario.is(Mutant::FormerPrimaryViewIgnored) {
+                result.view = latest_document([&**table].into_iter());
+            }
         }
-        let status = faults::status(table);
-        if former_primary::may_serve(Some(&status)) {
-            let stop = former_primary::stop(&status, "former").unwrap();
-            table.update(|table| drop(table.apply(at(tick), &stop)));
-            bootstrap.restart_wait();
-        } else if former_primary::was_stopped(&status)
-            && !self.scenario.is(Mutant::StoppedServerIgnored)
-            && let Reply::PriorState(prior) = faults::ask(table, at(tick), &Request::PriorState)
-        {
-            bootstrap.on_former_primary(starter_clock(tick), prior.quarantined_for.unwrap());
-        }
-        if !self.scenario.is(Mutant::FormerPrimaryViewIgnored)
-            && let Some(view) = latest_document([&**table].into_iter())
-        {
-            bootstrap.learn(view);
-        }
+        // A starter may have paused before any step, so each check counts as its first.
+        let now = starter_clock(tick);
+        FailoverChecks::default().record(bootstrap, result, now, now);
     }
 
     /// The view that a mutant proposes instead of an exclusion: it admits the new server
@@ -490,6 +497,7 @@ each_holds! {
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failback_breaks_no_claim: FAILBACK,
     a_slow_old_primary_breaks_no_claim: NEVER_STOPPED,
+    a_failed_check_breaks_no_claim: FAILED_CHECK,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     an_unseen_demotion_breaks_no_claim: DEMOTED_UNSEEN,
     a_late_announcement_breaks_no_claim: UNANNOUNCED,

@@ -104,7 +104,7 @@ pub(crate) const LAGGING_REPLICA: Scenario = Scenario {
     ..REFERRED_DURING_CONNECT
 };
 
-/// Instead of losing its data, the server loads a snapshot from before the epoch decreased.
+/// Like `LOST_DURING_CONNECT`, but the server loads a snapshot from before the epoch decreased.
 pub(crate) const SNAPSHOT_DURING_CONNECT: Scenario = Scenario {
     name: "an earlier cluster during a connect",
     loss: Some(Loss::EarlierCluster),

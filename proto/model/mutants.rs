@@ -21,10 +21,10 @@ use crate::changes::{
     WIPED_TWICE,
 };
 use crate::deployments::{
-    DEMOTED_UNSEEN, DURABLE, FAILBACK, FAILOVER, FAILOVER_AND_LOSS, FAILOVER_CONFIRMED,
-    FAILOVER_OF_ONE, FORCED_START, LARGER_FILE, NEVER_STOPPED, OLD_SNAPSHOT, ONE_URL,
-    ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL, SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE,
-    STALE_FILE_ALONE, STOPPED_LATE, UNANNOUNCED,
+    DEMOTED_UNSEEN, DURABLE, FAILBACK, FAILED_CHECK, FAILOVER, FAILOVER_AND_LOSS,
+    FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START, LARGER_FILE, NEVER_STOPPED, OLD_SNAPSHOT,
+    ONE_URL, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL, SLOW_CLOCK, SLOW_CLOCKS,
+    STALE_FILE, STALE_FILE_ALONE, STOPPED_LATE, UNANNOUNCED,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::grace::{GRACE, GRACE_OF_THREE};
@@ -249,6 +249,7 @@ each_is_caught! { Mutant;
     with_a_replaced_server_left_running: ReplacedIgnored in FAILOVER_OF_ONE,
     without_the_wait_for_a_stopped_server: StoppedServerIgnored in STOPPED_LATE,
     with_a_slow_old_primary_ignored: SilentPrimaryIgnored in NEVER_STOPPED,
+    with_a_failed_check_ignored: FailedCheckIgnored in FAILED_CHECK,
     with_an_unseen_demotion_ignored: DemotionIgnored in DEMOTED_UNSEEN,
     with_a_lagging_replicas_view: FormerPrimaryViewIgnored in LAGGING_REPLICA,
     without_a_new_wait_after_a_failback: FailbackIgnored in FAILBACK,

@@ -55,6 +55,8 @@ pub(crate) enum Loss {
     LaggingReplica,
     /// Like `Failover`, but the old primary reports only its role, and is demoted after that.
     SlowFormerPrimary,
+    /// Like `Failover`, but the last check before the demotion fails on the starter's machine.
+    FailoverAndFailedCheck,
     /// A failover. Sentinel demotes the old primary at any later time, which erases its nonce.
     FailoverAndDemotion,
     /// Like `Failover`, but an empty server replaces the owner.
@@ -508,6 +510,8 @@ pub(crate) enum Mutant {
     StoppedServerIgnored,
     /// A bootstrap assumes that a former primary serves no view if its STATUS fails.
     SilentPrimaryIgnored,
+    /// A bootstrap assumes that there is no former primary if it could not look for one.
+    FailedCheckIgnored,
     /// A bootstrap does not ask the sentinels when a former primary was demoted.
     DemotionIgnored,
     /// A bootstrap stops a former primary, but does not read its view.

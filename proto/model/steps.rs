@@ -276,7 +276,9 @@ impl Explored {
             Some(Loss::Flush | Loss::Promote) => {
                 world.nodes[to] = Shared::new(LockTable::new("run-1"));
             }
-            Some(Loss::Failover | Loss::SlowFormerPrimary) => world.fail_over(to),
+            Some(Loss::Failover | Loss::SlowFormerPrimary | Loss::FailoverAndFailedCheck) => {
+                world.fail_over(to);
+            }
             Some(Loss::UnannouncedPromotion) => world.promote_or_announce(),
             Some(Loss::FailoverAndDemotion) => world.fail_over_or_demote(),
             Some(Loss::Failback) => world.fail_over_or_back(),

@@ -415,6 +415,7 @@ impl Explored {
                     Loss::Failover
                     | Loss::LaggingReplica
                     | Loss::SlowFormerPrimary
+                    | Loss::FailoverAndFailedCheck
                     | Loss::Replacement
                     | Loss::Durable
                     | Loss::EarlierCluster,

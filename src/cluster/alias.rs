@@ -77,6 +77,11 @@ impl AliasedNode {
         self.direct.get().into_iter().chain([&self.alias])
     }
 
+    /// Returns the connection to the view's address, if there is one and requests go to the alias.
+    fn unused_direct(&self) -> Option<&Arc<dyn Node>> {
+        self.direct.get().filter(|_| !self.is_direct())
+    }
+
     fn is_direct(&self) -> bool {
         self.is_direct.load(Ordering::Acquire)
     }
@@ -241,22 +246,19 @@ impl Node for AliasedNode {
 
     fn other_primaries(&self) -> BoxFuture<'_, OtherPrimaries> {
         Box::pin(async {
-            // Only one of the two addresses may name the sentinels that know those servers.
-            let own = self.current().other_primaries().await;
-            let unused = self.direct.get().filter(|_| !self.is_direct());
-            let Some(direct) = unused.filter(|_| own.running.is_empty() && !own.lacks_descriptors)
-            else {
-                return own;
+            // Either address may name the sentinels that know those servers.
+            let own = self.current().other_primaries();
+            let Some(direct) = self.unused_direct() else {
+                return own.await;
             };
-            let mut found = direct.other_primaries().await;
-            found.last_seen = found.last_seen.into_iter().chain(own.last_seen).min();
-            found
+            let (own, direct) = tokio::join!(own, direct.other_primaries());
+            own.merge(direct)
         })
     }
 
     fn reconnect_if_older(&self, time: Instant) -> bool {
         // An open connection to the view's address would hide a failover from `verify`.
-        if let Some(unused) = self.direct.get().filter(|_| !self.is_direct()) {
+        if let Some(unused) = self.unused_direct() {
             unused.reconnect_if_older(time);
         }
         self.current().reconnect_if_older(time)

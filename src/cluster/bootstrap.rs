@@ -40,10 +40,6 @@ const TAKEOVER_DELAY: Duration = Duration::from_millis(500);
 /// How long a server may take to report the age of its data.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long to keep offering a former primary's view to a server that fails. Sentinel usually
-/// demotes the former primary within 25 s.
-const LATER_VIEW_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// How a bootstrap ended.
 pub(crate) enum Outcome {
     /// The servers were sent this view, and enough of them have adopted it.
@@ -83,7 +79,6 @@ pub(crate) async fn run(
     bootstrap.observe(now, now, clock::wall(), first_reports);
     let mut failovers = FailoverWatch::new(servers);
     failovers.check(&mut bootstrap, Stop::All).await;
-    let mut retry_until = None;
     loop {
         let outcome = take_steps(
             &mut bootstrap,
@@ -93,15 +88,8 @@ pub(crate) async fn run(
             &mut on_wait,
         )
         .await?;
-        // T9: a promoted server may reject writes until the former primary is its replica. By then,
-        // only this process may know that server's view, and when it last served.
         let now = clock::now();
-        let keeps_view = bootstrap.must_store_view()
-            && now < *retry_until.get_or_insert(now + LATER_VIEW_TIMEOUT);
-        let keeps_restart = failovers
-            .restarted_at
-            .is_some_and(|at| bootstrap.must_store_restart(at, now));
-        if !keeps_view && !keeps_restart {
+        if !failovers.checks.must_retry(&bootstrap, now) {
             return Ok(outcome);
         }
         failovers

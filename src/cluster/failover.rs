@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::clock::{self, StallAwareTimeout};
+use crate::clock;
 use crate::cluster::documents;
 use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Error, NodeCause};
-use crate::proto::membership::bootstrap::Bootstrap;
+use crate::proto::membership::bootstrap::{Bootstrap, CheckResult, FailoverChecks};
 use crate::proto::membership::former_primary;
 use crate::proto::membership::identity::names_sentinels;
 use crate::proto::membership::view::View;
@@ -22,9 +22,6 @@ use crate::proto::node::message::{Answer, Reply, Request};
 use crate::proto::time::Instant;
 use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
-
-/// How long a node may take to find its former primaries.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// How often a waiting bootstrap looks for former primaries (D14).
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,78 +41,45 @@ pub(crate) enum Stop {
 
 /// What the former primaries knew when they were stopped.
 pub(crate) struct Stopped {
-    /// Whether any former primary may have granted locks until now.
-    was_serving: bool,
+    pub(crate) result: CheckResult,
     /// The errors of those that may still grant locks. Each is named by its address.
     failures: Vec<NodeCause>,
-    /// Whether the process could not open the connections to look for all of them.
-    is_incomplete: bool,
-    /// For each member, the time since its sentinels last saw another primary.
-    last_seen: Vec<Option<Duration>>,
-    /// The shortest time in quarantine among those that served until they were stopped, by this
-    /// process or another.
-    quarantined_for: Option<Duration>,
-    /// The latest view on any former primary. A lagging replica may have been promoted without it.
-    pub(crate) view: Option<View>,
 }
 
 /// Looks for former primaries during one bootstrap.
 pub(crate) struct FailoverWatch<'a> {
     /// The servers of the bootstrap.
     pub(crate) servers: &'a [NodeHandle],
-    /// When a check last restarted the wait.
-    pub(crate) restarted_at: Option<Instant>,
+    pub(crate) checks: FailoverChecks,
     /// The addresses of the former primaries that a warning has named.
     reported: BTreeSet<Arc<str>>,
     /// Whether a warning has reported an incomplete check.
     is_incomplete_reported: bool,
-    /// For each server, the start of the last check that its sentinels have answered.
-    checked_at: Vec<Option<Instant>>,
 }
 
 impl<'a> FailoverWatch<'a> {
     pub(crate) fn new(servers: &'a [NodeHandle]) -> Self {
         Self {
             servers,
-            restarted_at: None,
+            checks: FailoverChecks::default(),
             reported: BTreeSet::new(),
             is_incomplete_reported: false,
-            checked_at: vec![None; servers.len()],
         }
     }
 
     /// Stops former primaries, and reports them to `bootstrap`. Returns true if the wait has restarted.
     pub(crate) async fn check(&mut self, bootstrap: &mut Bootstrap, stop: Stop) -> bool {
         let began = clock::now();
-        let stopped = stop_former_primaries(self.servers, stop).await;
-        let now = clock::now();
-        let may_have_served = stopped.was_serving || stopped.is_incomplete;
-        if may_have_served {
-            bootstrap.restart_wait();
-            self.restarted_at = Some(now);
-        }
-        for (checked_at, last_seen) in self.checked_at.iter_mut().zip(stopped.last_seen) {
-            if let Some(span) = last_seen
-                && former_primary::may_have_missed_demotion(checked_at.replace(began), now)
-            {
-                bootstrap.on_former_primary(now, span);
-            }
-        }
-        if let Some(span) = stopped.quarantined_for {
-            bootstrap.on_former_primary(now, span);
-        }
-        if let Some(view) = stopped.view {
-            bootstrap.learn(view);
-        }
-        for failure in stopped.failures {
+        let Stopped { result, failures } = stop_former_primaries(self.servers, stop).await;
+        for failure in failures {
             if self.reported.insert(Arc::clone(&failure.node)) {
                 events::old_primary_not_stopped(&failure.node, &failure.cause);
             }
         }
-        if stopped.is_incomplete && !std::mem::replace(&mut self.is_incomplete_reported, true) {
+        if result.is_incomplete && !std::mem::replace(&mut self.is_incomplete_reported, true) {
             events::failover_check_failed();
         }
-        may_have_served
+        self.checks.record(bootstrap, result, began, clock::now())
     }
 
     /// Sleeps until `until`, returning early after finding a former primary that serves.
@@ -144,7 +108,10 @@ impl<'a> FailoverWatch<'a> {
         for server in self.servers {
             server.node.reconnect_if_older(now);
         }
-        self.check(bootstrap, Stop::All).await;
+        if self.check(bootstrap, Stop::All).await {
+            // With `on_data_loss = "continue"`, no wait separates this check from the next.
+            clock::sleep_until(clock::now() + MIN_CHECK_PAUSE).await;
+        }
         // C11: a configured address that bypasses the view's sentinels stays with the former primary.
         if let Some(view) = bootstrap.known_view()
             && view.members().any(|it| names_sentinels(&it.address))
@@ -164,14 +131,7 @@ impl<'a> FailoverWatch<'a> {
 /// Quarantines each former primary of `members`. The new nonce also voids a view that a bootstrap
 /// is about to send to such a server.
 pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -> Stopped {
-    let searches = members.iter().map(async |member| {
-        let search = member.node.other_primaries();
-        StallAwareTimeout::new(LOOKUP_TIMEOUT)
-            .limit(search)
-            .await
-            .unwrap_or_default()
-    });
-    let searches = join_all(searches).await;
+    let searches = join_all(members.iter().map(|it| it.node.other_primaries())).await;
     let handles = members.iter().zip(&searches).flat_map(|(member, found)| {
         found.running.iter().map(|node| NodeHandle {
             name: node.address().into(),
@@ -215,14 +175,14 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
         // The time is unknown, so assume that the server has only just stopped serving.
         _ => Duration::ZERO,
     });
-    Stopped {
+    let result = CheckResult {
         was_serving,
-        failures,
         last_seen: searches.iter().map(|it| it.last_seen).collect(),
         is_incomplete: searches.iter().any(|it| it.lacks_descriptors),
         quarantined_for: quarantined_for.min(),
         view,
-    }
+    };
+    Stopped { result, failures }
 }
 
 /// Returns the latest view on the `servers`. One that has rejected its quarantine still serves its

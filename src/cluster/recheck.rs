@@ -110,7 +110,7 @@ pub(crate) async fn before_quarantine(
     if !is_due || members.can_vote(view) {
         return None;
     }
-    let stored = stop_former_primaries(handles, Stop::All).await.view;
+    let stored = stop_former_primaries(handles, Stop::All).await.result.view;
     stored.filter(|stored| stored.id().epoch > view.id().epoch)
 }
 

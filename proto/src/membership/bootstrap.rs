@@ -19,12 +19,14 @@
 
 mod adoption;
 mod clock_epoch;
+mod failover_checks;
 mod goal;
 mod server;
 
 use std::time::Duration;
 
 use self::clock_epoch::agreed_epoch;
+pub use self::failover_checks::{CheckResult, FailoverChecks};
 pub use self::goal::{Goal, diverges};
 pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};
@@ -146,13 +148,13 @@ impl Bootstrap {
 
     /// Discards the time waited so far, for every process: a server outside this bootstrap may
     /// have granted locks until now.
-    pub fn restart_wait(&mut self) {
+    fn restart_wait(&mut self) {
         self.servers.iter_mut().for_each(Server::restart_wait);
         self.is_outdated = true;
     }
 
     /// Records that a stopped or demoted former primary had granted nothing for `span` by `now` (T9).
-    pub fn on_former_primary(&mut self, now: Instant, span: Duration) {
+    fn on_former_primary(&mut self, now: Instant, span: Duration) {
         let reading = (now, certainly_passed(span));
         let readings = self.former_primary_idle.into_iter().chain([reading]);
         self.former_primary_idle = readings.max_by_key(idle_start);
@@ -174,23 +176,6 @@ impl Bootstrap {
             .replace_known_view(view, &names.collect::<Vec<_>>());
         self.has_later_view = true;
         self.restart_wait();
-    }
-
-    /// Returns true if the bootstrap has [learned](Self::learn) a view that it has yet to store. It may
-    /// have the only copy, so a failed request should not end it.
-    pub fn must_store_view(&self) -> bool {
-        self.has_later_view
-            && self.stopped.is_none()
-            && self.next_unclaimed(self.requirements()).is_some()
-    }
-
-    /// Returns true if a server has yet to store that the wait was [restarted](Self::restart_wait) at
-    /// `restarted_at`, and earlier leases may still be valid. Another bootstrap could then count too much
-    /// time, so a failed request should not end this one.
-    pub fn must_store_restart(&self, restarted_at: Instant, now: Instant) -> bool {
-        self.stopped.is_none()
-            && self.servers.iter().any(Server::must_restart_wait)
-            && now < restarted_at + with_drift_margin(self.requirements().wait)
     }
 
     /// Returns the latest view that this process knows.

@@ -5,15 +5,8 @@
 //! mark waits from the start of the server's quarantine. Demotion erases the mark, so a bootstrap
 //! also asks the sentinels about any period that its own checks have not covered.
 
-use std::time::Duration;
-
 use crate::membership::transition::quarantine;
 use crate::node::message::{NodeState, NodeStatus, Request};
-use crate::time::Instant;
-
-/// The longest interval between two checks that cannot hide a demotion. Sentinel demotes a server only
-/// after it has reported the wrong role for 8 s.
-const MAX_CHECK_GAP: Duration = Duration::from_secs(5);
 
 /// Ends the nonce of a former primary that served a view until its quarantine.
 const STOPPED: &str = "-stopped";
@@ -21,13 +14,6 @@ const STOPPED: &str = "-stopped";
 /// Ends the nonce of any other primary that was quarantined while its node's address led elsewhere.
 /// It may be a replica whose promotion has not been announced yet.
 const BYPASSED: &str = "-bypassed";
-
-/// Returns true if a former primary may have served and been demoted unnoticed since `last_check`
-/// began. The wait must then count from the last role change that the sentinels report. Doing so after
-/// every check would let each demotion and each new replica prolong the wait.
-pub fn may_have_missed_demotion(last_check: Option<Instant>, now: Instant) -> bool {
-    last_check.is_none_or(|at| now.saturating_since(at) > MAX_CHECK_GAP)
-}
 
 /// Returns true if a former primary may be granting locks. `status` is `None` if STATUS has failed,
 /// which proves nothing about the connections that other clients have open.

@@ -5,6 +5,7 @@
 //! one dead end does not use up the time.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -32,7 +33,8 @@ const NO_DESCRIPTORS: &[i32] = if cfg!(windows) { &[10_024] } else { &[23, 24] }
 pub(crate) struct Attempt {
     pub(crate) deadline: Instant,
     step: Mutex<&'static str>,
-    lacks_descriptors: AtomicBool,
+    /// Shared with the attempt's [first half](Self::first_half).
+    lacks_descriptors: Arc<AtomicBool>,
 }
 
 impl Attempt {
@@ -46,7 +48,7 @@ impl Attempt {
         Self {
             deadline,
             step: Mutex::new("connecting"),
-            lacks_descriptors: AtomicBool::new(false),
+            lacks_descriptors: Arc::default(),
         }
     }
 
@@ -84,10 +86,13 @@ impl Attempt {
         )
     }
 
-    /// Returns a deadline that leaves half of the remaining time for later steps.
-    pub(crate) fn half_way(&self) -> Instant {
+    /// Returns a part of this attempt that leaves half of the remaining time for later steps.
+    pub(crate) fn first_half(&self) -> Self {
         let now = clock::now();
-        now + self.deadline.saturating_since(now) / 2
+        Self {
+            lacks_descriptors: Arc::clone(&self.lacks_descriptors),
+            ..Self::until(now + self.deadline.saturating_since(now) / 2)
+        }
     }
 }
 
@@ -195,6 +200,16 @@ mod tests {
             assert_eq!(result.await, answers);
             assert_eq!(count.get(), opened);
         }
+    }
+
+    #[test]
+    fn an_attempt_knows_that_its_first_half_lacked_descriptors() {
+        let attempt = Attempt::begin(Duration::ZERO);
+        let half = attempt.first_half();
+        half.record_error(&io::ErrorKind::ConnectionRefused.into());
+        assert!(!attempt.lacks_descriptors());
+        half.record_error(&io::Error::from_raw_os_error(NO_DESCRIPTORS[0]));
+        assert!(attempt.lacks_descriptors());
     }
 
     #[test]

@@ -29,7 +29,7 @@ impl Slot {
         attempt: &Attempt,
     ) -> Result<ConnectTarget, NodeError> {
         attempt.set_step("the servers of its cluster do not answer");
-        let limit = Attempt::until(attempt.half_way());
+        let limit = attempt.first_half();
         let learned = self.learned.lock().clone();
         let ask = |server| self.ask(server, address, &limit);
         self.servers

@@ -24,7 +24,7 @@ impl Service {
     /// server.
     pub(crate) async fn primary(&self, attempt: &Attempt) -> Result<ConnectTarget, NodeError> {
         attempt.set_step("its sentinels do not answer");
-        let limit = Attempt::until(attempt.half_way());
+        let limit = attempt.first_half();
         let asked = self
             .sentinels
             .first(&[], &limit, |one| self.ask(one, &limit));

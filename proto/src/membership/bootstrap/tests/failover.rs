@@ -76,3 +76,45 @@ fn the_latest_view_of_a_former_primary_is_not_given_up_for_an_earlier_one() {
     let document = servers.tables[0].apply(servers.now, &Request::Document);
     assert_eq!(document, Reply::Document(Some(latest.document().clone())));
 }
+
+#[test]
+fn a_reported_demotion_prolongs_the_wait_only_after_a_gap_in_the_checks() {
+    for (gap, wait) in [(4, 26), (6, 30)] {
+        let mut servers = Servers::new(1);
+        let mut bootstrap = servers.begin(first(1, 30));
+        let mut checks = FailoverChecks::default();
+        servers.run(&mut bootstrap);
+        // No sentinel answers the second check.
+        for (pause, last_seen) in [(0, Some(900)), (gap / 2, None), (gap / 2, Some(0))] {
+            servers.now = servers.now + secs(pause);
+            let result = CheckResult {
+                last_seen: vec![last_seen.map(secs)],
+                ..CheckResult::default()
+            };
+            checks.record(&mut bootstrap, result, servers.now, servers.now);
+        }
+        assert_eq!(servers.finish(&mut bootstrap).1.as_secs(), wait);
+    }
+}
+
+#[test]
+fn a_bootstrap_retries_until_the_result_of_a_check_is_stored_or_has_expired() {
+    for (has_view, limit) in [(false, with_drift_margin(secs(2))), (true, secs(60))] {
+        let mut servers = Servers::new(1);
+        let goal = Goal::restart(&servers.lose(first(1, 2)), secs(2));
+        let result = CheckResult {
+            was_serving: true,
+            view: has_view.then(|| Servers::new(1).complete(goal.clone()).0),
+            ..CheckResult::default()
+        };
+        let mut bootstrap = servers.begin(goal);
+        let (mut checks, now) = (FailoverChecks::default(), servers.now);
+        assert!(!checks.must_retry(&bootstrap, now));
+        checks.record(&mut bootstrap, result, now, now);
+        assert!(checks.must_retry(&bootstrap, now));
+        assert!(checks.must_retry(&bootstrap, now + (limit - secs(1))));
+        assert!(!checks.must_retry(&bootstrap, now + limit));
+        servers.run(&mut bootstrap);
+        assert!(!checks.must_retry(&bootstrap, now));
+    }
+}
