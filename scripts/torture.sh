@@ -27,7 +27,7 @@
 # The seed also selects the cluster: three consecutive seeds cover all sizes, and odd seeds
 # give `stale` a key_prefix. --minutes is at least 1, and a run is extended until each of
 # its events has occurred. TORTURE_CLI names another CLI for the jobs. Runs may share a
-# machine.
+# machine, one per core: with more, a seal can expire before `ringlock seal` has reported it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
