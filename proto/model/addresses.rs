@@ -5,15 +5,18 @@ use std::ops::Range;
 use std::time::Duration;
 
 use ringlock_proto::membership::bootstrap::Goal;
-use ringlock_proto::membership::identity::{AliasEvidence, moved_member, rejects_alias};
+use ringlock_proto::membership::former_primary;
+use ringlock_proto::membership::identity::{
+    AliasEvidence, leads_to_former_primary, moved_member, rejects_alias,
+};
 use ringlock_proto::membership::non_members::ReplyPolicy;
-use ringlock_proto::node::message::NodeErrorKind;
+use ringlock_proto::node::message::{NodeErrorKind, Reply};
 
 use crate::cluster::{home_of, member};
 use crate::deployments::FAILOVER_OF_ONE;
 use crate::faults;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Loss, Mutant, Scenario, Source};
+use crate::scenario::{Loss, Mutant, Scenario, Source, at};
 use crate::scenarios::each_holds;
 use crate::world::{Explored, World};
 
@@ -22,6 +25,8 @@ use crate::world::{Explored, World};
 pub(crate) enum SecondAddress {
     /// It is the view's address, and the configured one is outdated.
     InView,
+    /// It is the view's Sentinel address, which refuses the process. T9 has stopped the other server.
+    Refusing,
     /// It is configured under another name, and replies later than the members.
     Slow,
     /// It is configured under another name, and accepts no more clients.
@@ -41,6 +46,13 @@ pub(crate) const OUTDATED_ALIAS: Scenario = Scenario {
     claims: &[Claim::Exclusion],
     coverage: &[Seen::GrantedByReplaced, Seen::Refused],
     ..FAILOVER_OF_ONE
+};
+
+/// A router addresses a stopped primary directly, and cannot log in to the sentinels.
+pub(crate) const STOPPED_ALIAS: Scenario = Scenario {
+    name: "a stopped primary at a direct address",
+    sources: &[Source::TwoAddresses(SecondAddress::Refusing)],
+    ..OUTDATED_ALIAS
 };
 
 /// The owner has moved without a plan, and a process lists both its old and its new address.
@@ -80,6 +92,22 @@ impl Explored {
                 rejects_alias(view, node, at_alias, Some(&owner), evidence)
                     && !self.scenario.is(Mutant::AliasTrusted)
             }
+            SecondAddress::Refusing => {
+                let mut stopped = (*world.replaced.as_ref()?.0).clone();
+                let stop = former_primary::stop(&owner, "former")?;
+                assert_eq!(stopped.apply(at(world.tick), &stop), Reply::Done);
+                let at_alias = Some(&faults::status(&stopped));
+                rejects_alias(
+                    view,
+                    member(view, 0)?,
+                    at_alias,
+                    None,
+                    AliasEvidence::Verified,
+                ) || leads_to_former_primary(
+                    ("redis://a", at_alias),
+                    ("redis+sentinel://s/a", None),
+                ) && !self.scenario.is(Mutant::StoppedAliasTrusted)
+            }
             SecondAddress::Slow => {
                 policy != ReplyPolicy::Skip
                     && moved_member(view, ("new", "new address"), &owner, status).is_some()
@@ -96,6 +124,7 @@ impl Explored {
 
 each_holds! {
     an_outdated_alias_breaks_no_claim: OUTDATED_ALIAS,
+    a_stopped_alias_breaks_no_claim: STOPPED_ALIAS,
     a_slow_moved_node_breaks_no_claim: MOVED_AND_SLOW,
     a_busy_moved_node_breaks_no_claim: MOVED_AND_BUSY,
 }

@@ -558,6 +558,8 @@ pub(crate) enum Mutant {
     ConfiguredNodesIgnored,
     /// A process uses a configured address without asking the view's.
     AliasTrusted,
+    /// A router keeps an alias that once led to the member, although that server was stopped since.
+    StoppedAliasTrusted,
     /// A bootstrap does not wait for the reply of a configured node outside its view.
     NonMembersSkipped,
 }

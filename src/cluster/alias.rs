@@ -21,7 +21,7 @@ use crate::node::{self, Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Wat
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::identity::{
     AliasEvidence, are_from_one_server, differing_databases, identifies, is_listed,
-    names_sentinels, rejects_alias,
+    leads_to_former_primary, names_sentinels, rejects_alias,
 };
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
@@ -142,17 +142,18 @@ impl AliasedNode {
         let (at_alias, at_view_address) = (at_alias.as_ref(), at_view_address.as_ref());
         let is_same = are_from_one_server(at_alias, at_view_address);
         self.has_two_routes.store(is_same, Ordering::Release);
-        let alias = self.alias.address();
+        let (alias, member) = (self.alias.address(), view.member(node));
         let evidence = match *self.evidence.lock() {
-            _ if differing_databases(&alias, &view.member(node).address).is_some() => {
+            _ if differing_databases(&alias, &member.address).is_some() => {
                 AliasEvidence::OtherDatabase
             }
             AliasEvidence::None if is_translated => AliasEvidence::OfOtherNode,
             own => own,
         };
-        let is_direct = rejects_alias(view, node, at_alias, at_view_address, evidence);
+        let is_direct = rejects_alias(view, node, at_alias, at_view_address, evidence)
+            || leads_to_former_primary((&alias, at_alias), (&member.address, at_view_address));
         // T9 asks the view's sentinels, even if they were silent just now.
-        if is_direct || names_sentinels(&view.member(node).address) {
+        if is_direct || names_sentinels(&member.address) {
             let expected = self.expected.lock();
             if let Some(member) = expected.as_ref().filter(|_| self.direct.get().is_none()) {
                 direct.set_expected_member(member);
@@ -162,7 +163,6 @@ impl AliasedNode {
             self.direct.get_or_init(|| direct);
         }
         if is_direct && !was_direct && at_alias.is_some() {
-            let member = view.member(node);
             events::outdated_address(&member.name, &alias, &member.address);
         }
         self.is_direct.store(is_direct, Ordering::Release);

@@ -327,7 +327,7 @@ pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
 /// A sentinel does not list the servers of its service.
 #[cfg(feature = "redis")]
 pub(crate) fn sentinel_refused(service: &str, reply: &str) {
-    const RISK: &str = "an old primary that still runs is not stopped, so a key can have two holders: allow SENTINEL MASTER and SENTINEL REPLICAS";
+    const RISK: &str = "an old primary that still runs is not stopped, so a key can have two holders: use a Sentinel URL whose sentinel_user and sentinel_password allow SENTINEL MASTER and SENTINEL REPLICAS";
     warn!(target: VIEW, event = "sentinel_refused", service = %Plain(service), reply = %Plain(reply), "a sentinel does not list the servers of its service; {RISK}");
     notice::print_without_subscriber(&Plain(format_args!(
         "warning: a sentinel does not list the servers of {service} ({reply}); {RISK}"

@@ -566,6 +566,7 @@ async fn the_wait_counts_from_a_demotion_that_no_process_has_seen() {
     let watched = Watched::start(1);
     let holder = builder().node("a", watched.url()).connect().await.unwrap();
     holder.shutdown().await;
+    wait_for_replication(&watched);
     let old_url = format!("{}?pass={PASSWORD}", watched.primary.url());
     watched.primary.freeze();
     let promoted = fact(&watched.replica, "tcp_port").unwrap();
@@ -718,11 +719,16 @@ async fn stops_the_old_primary(rivals_url: fn(&Watched) -> String) {
 async fn holder_on_the_old_primary(watched: &Watched, builder: RouterBuilder) -> Guard {
     let holder = builder.node("a", watched.url()).connect().await.unwrap();
     let first = holder.acquire("job").keep_alive().await.unwrap();
+    wait_for_replication(watched);
+    fail_over_on_request(watched);
+    first
+}
+
+/// Waits until the replica has the view. On an empty one, `Init::Now` would skip the wait.
+fn wait_for_replication(watched: &Watched) {
     wait_until(TEST_TIMEOUT, "the replica has the state", || {
         exists(&watched.replica, "ringlock!id")
     });
-    fail_over_on_request(watched);
-    first
 }
 
 fn exists(server: &RedisServer, key: &str) -> bool {
@@ -896,6 +902,45 @@ async fn a_bootstrap_at_the_old_primarys_own_address_ends_on_the_new_primary() {
     assert!(!connect.is_finished());
     let _router = connect.await.unwrap().unwrap();
     assert!(exists(&watched.replica, "ringlock!id"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_that_the_sentinels_refuse_does_not_bootstrap_the_stopped_primary() {
+    let watched = Watched::start(1);
+    let _holder = holder_on_the_old_primary(&watched, builder()).await;
+    let url = format!("{}?pass={PASSWORD}", watched.primary.url());
+    let direct = builder().node("a", url).connect().await.unwrap();
+    let _rival = builder().node("a", watched.url()).connect().await.unwrap();
+    let began = Instant::now();
+    loop {
+        let error = direct.try_acquire("other").await.unwrap_err();
+        if error.to_string().contains("sentinel_password") {
+            break;
+        }
+        assert!(began.elapsed() < TEST_TIMEOUT, "{error}");
+        tokio::time::sleep(pause_since(began)).await;
+    }
+}
+
+#[cfg(feature = "cli")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plan_to_move_behind_sentinels_begins_with_their_credentials() {
+    let watched = Watched::start(1);
+    let url = format!("{}?pass={PASSWORD}", watched.primary.url());
+    let _router = builder().node("a", &url).connect().await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_ringlock"))
+        .current_dir(&directory)
+        .args(["--nodes", &url, "plan", "--out", "plan.json"])
+        .args(["move", "a", "--url", &watched.url()])
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        text.contains("1. if the sentinels of node a need"),
+        "{output:?}"
+    );
+    assert!(text.contains("next: step 1, then"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

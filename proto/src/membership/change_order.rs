@@ -18,7 +18,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use crate::membership::data_loss::OnDataLoss;
-use crate::membership::identity::names_redis_cluster;
+use crate::membership::identity::{names_redis_cluster, names_sentinels};
 use crate::membership::shortfall::Shortfall;
 use crate::membership::topology::{Layout, Node, Override, PermitLimit, Topology};
 
@@ -38,7 +38,9 @@ pub struct ChangeOrder {
     pub before: Vec<String>,
     /// Whether running processes must restart with those edits: they would refuse the new view.
     pub needs_restart: bool,
-    /// The topology that the files describe after those edits.
+    /// The nodes that move to a Sentinel address. A running process cannot get credentials for it.
+    pub moving_to_sentinels: Vec<String>,
+    /// The topology that the files describe when the plan is applied.
     pub interim: Topology,
     /// The edits after the plan has been applied.
     pub after: Vec<String>,
@@ -70,9 +72,14 @@ impl ChangeOrder {
                     .then(|| format!("close the old address of node {name}, {address}, unless the new one leads there (as sentinels or a proxy may); first restart any process that was started with the old address after the apply")),
             }
         });
+        let moving_to_sentinels = to.nodes.iter().filter(|new| {
+            names_sentinels(&new.address)
+                && find_node(from, &new.name).is_some_and(|old| old.address != new.address)
+        });
         Self {
             before,
             needs_restart: !from.on_data_loss().accepts(to.on_data_loss()),
+            moving_to_sentinels: moving_to_sentinels.map(|it| it.name.clone()).collect(),
             interim,
             after,
             last: last.collect(),

@@ -5,7 +5,7 @@
 //! mark waits from the start of the server's quarantine. Demotion erases the mark, so a bootstrap
 //! also asks the sentinels about any period that its own checks have not covered.
 
-use crate::membership::transition::quarantine;
+use crate::membership::requests::quarantine;
 use crate::node::message::{NodeState, NodeStatus, Request};
 
 /// Ends the nonce of a former primary that served a view until its quarantine.

@@ -8,6 +8,7 @@ use ringlock_ring::NodeIndex;
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::membership::former_primary::was_bypassed;
 use crate::membership::placeholder::{min_record_epoch, replaces};
 use crate::membership::quarantine_record::QuarantineRecord;
 use crate::membership::seal::same_lineage;
@@ -237,6 +238,19 @@ pub fn rejects_alias(
         AliasEvidence::OfOtherNode => at_view_address.is_some(),
         AliasEvidence::None | AliasEvidence::Contradicted | AliasEvidence::OtherDatabase => true,
     }
+}
+
+/// Returns true if an alias bypasses the view's sentinels, and leads to a server that T9 has
+/// quarantined. Only those sentinels can show that it is the primary again, whatever
+/// [`rejects_alias`] says. Each argument is an address and the answer from there.
+pub fn leads_to_former_primary(
+    (alias, at_alias): (&str, Option<&NodeStatus>),
+    (view_address, at_view_address): (&str, Option<&NodeStatus>),
+) -> bool {
+    names_sentinels(view_address)
+        && !names_sentinels(alias)
+        && at_alias.is_some_and(was_bypassed)
+        && !are_from_one_server(at_alias, at_view_address)
 }
 
 /// Returns true if the server has taken the place of `node` in `view` or a later view.

@@ -199,12 +199,11 @@ fn next_step(order: &ChangeOrder, apply: &str, is_saved: bool) -> String {
     } else {
         "nothing was changed or saved; next: rerun with `--out plan.json`, then"
     };
-    if order.before.is_empty() {
-        format!("{save} {apply}")
-    } else if order.needs_restart {
-        format!("{save} steps 1 and 2, then {apply}")
-    } else {
-        format!("{save} step 1, then {apply}")
+    match order::preparations(order).count() {
+        0 => format!("{save} {apply}"),
+        1 => format!("{save} step 1, then {apply}"),
+        2 => format!("{save} steps 1 and 2, then {apply}"),
+        last => format!("{save} steps 1 to {last}, then {apply}"),
     }
 }
 

@@ -5,15 +5,25 @@ use ringlock::proto::membership::change_order::ChangeOrder;
 const RESTART: &str =
     "restart every process with that setting: one without it would lose its leases";
 
-/// Returns the steps as lines. `apply` is the command that applies the plan.
-pub(super) fn numbered(order: &ChangeOrder, apply: &str) -> String {
-    let in_files = |edits: &[String]| {
-        let head = "in the configuration file of every process:";
-        (!edits.is_empty()).then(|| format!("{head}\n       {}", edits.join("\n       ")))
-    };
-    let steps = in_files(&order.before)
+fn in_files(edits: &[String]) -> Option<String> {
+    let head = "in the configuration file of every process:";
+    (!edits.is_empty()).then(|| format!("{head}\n       {}", edits.join("\n       ")))
+}
+
+/// Returns the steps that precede `apply`.
+pub(super) fn preparations(order: &ChangeOrder) -> impl Iterator<Item = String> {
+    let credentials = order.moving_to_sentinels.iter().map(|name| {
+        format!("if the sentinels of node {name} need credentials that its old url lacks: put the new url, with sentinel_password and any sentinel_user, in every configuration file now, keep them in the later steps, and restart every process; one that is not restarted loses its leases")
+    });
+    in_files(&order.before)
         .into_iter()
         .chain(order.needs_restart.then(|| RESTART.to_owned()))
+        .chain(credentials)
+}
+
+/// Returns the steps as lines. `apply` is the command that applies the plan.
+pub(super) fn numbered(order: &ChangeOrder, apply: &str) -> String {
+    let steps = preparations(order)
         .chain([format!("run {apply}")])
         .chain(in_files(&order.after))
         .chain(order.last.iter().cloned());
