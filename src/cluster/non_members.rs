@@ -32,6 +32,14 @@ impl NonMembers {
         Self { handles, policy }
     }
 
+    /// Returns the same nodes, of which only a busy one is blocking.
+    pub(crate) fn best_effort(self) -> Self {
+        Self {
+            policy: ReplyPolicy::BestEffort,
+            ..self
+        }
+    }
+
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.handles.iter().any(|it| *it.name == *name)
     }

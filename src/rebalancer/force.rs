@@ -240,6 +240,10 @@ impl Rebalancer {
                 continue;
             }
             others = NonMembers::new(&view_nodes.view, &snapshot, registry, true);
+            if !membership.options.is_for_force {
+                // T10 applied when this router connected, but C11 applies to every force.
+                others = others.best_effort();
+            }
             let outside = ClusterSnapshot::poll_all(&others.handles).await;
             let Some(later) = later_view(&view_nodes.view, &snapshot, &outside).await? else {
                 break (snapshot, outside);
@@ -275,10 +279,7 @@ impl Rebalancer {
         // Every process quarantines the servers in the same order.
         left.sort_by(|a, b| a.name.cmp(&b.name));
         check_all_replied(&left, &snapshot)?;
-        // T10: any other router has made this check when it connected.
-        if membership.options.is_for_force {
-            check_all_replied(others.blocking(&outside).filter(is_left), &outside)?;
-        }
+        check_all_replied(others.blocking(&outside).filter(is_left), &outside)?;
         let foreign = snapshot.foreign_views(&before, Some(&outside)).await?;
         let statuses = left.iter().filter_map(|it| snapshot.status(&it.name));
         let configured = &membership.options.topology;

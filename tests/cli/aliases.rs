@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ringlock::rebalancer::RebalanceError;
+use ringlock::{Config, Router};
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 
@@ -88,6 +90,40 @@ fn a_force_is_refused_while_the_node_replies_with_an_error_at_its_new_address() 
         testbed.configure(&urls, 1, SHORT);
         let run = testbed.shell(&format!("{FORCE} --abandon a"));
         assert!(run.code != 0 && run.stderr.contains(expected), "{run:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_routers_force_is_refused_while_a_moved_node_is_busy() {
+    let (testbed, old) = with_unrecorded_move();
+    let urls = testbed.urls();
+    let _only_client = refuse_new_clients(&testbed.servers[0]);
+    testbed.configure(&[old, urls[1].clone(), urls[0].clone()], 1, SHORT);
+    let router = Router::connect(Config::load(testbed.file()).unwrap())
+        .await
+        .unwrap();
+    let result = router.rebalancer().force(["a".into()], [], |_| {}).await;
+    assert!(
+        matches!(&result, Err(RebalanceError::Blocked { nodes }) if nodes[0].0 == "c"),
+        "{result:?}"
+    );
+}
+
+#[test]
+fn a_force_is_refused_while_the_server_that_locates_the_node_is_busy() {
+    let (testbed, _) = with_unrecorded_move();
+    let (locator, port) = RedisServer::start_on_tcp(&[]);
+    let _only_client = refuse_new_clients(&locator);
+    for url in [
+        format!("redis+cluster://127.0.0.1:{port}?tag=a"),
+        format!("redis+sentinel://127.0.0.1:{port}/main"),
+    ] {
+        testbed.configure(&[url, testbed.servers[1].url()], 1, SHORT);
+        let run = testbed.shell(&format!("{FORCE} --abandon a"));
+        assert!(
+            run.code != 0 && run.stderr.contains("--risk-two-holders"),
+            "{run:?}"
+        );
     }
 }
 

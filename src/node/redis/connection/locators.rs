@@ -54,7 +54,10 @@ fn combined(problems: &[NodeError]) -> NodeError {
             NodeErrorKind::Unsuitable | NodeErrorKind::Denied
         )
     };
+    let is_busy = |problem: &NodeError| problem.kind() == NodeErrorKind::Overloaded;
     let kind = match problems {
+        // F3: the node may still serve the clients that are connected to it.
+        _ if problems.iter().any(is_busy) => NodeErrorKind::Overloaded,
         [first, ..] if !problems.iter().any(may_pass) => first.kind(),
         _ => NodeErrorKind::Unreachable,
     };
