@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use ringlock::proto::membership::bootstrap::Goal;
 use ringlock::proto::membership::identity::stored_view;
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
-use ringlock::rebalancer::RaiseLimit;
+use ringlock::rebalancer::{Change, RaiseLimit};
 use ringlock::{
-    Cause, Error, Fence, Guard, Init, MemoryNode, NodeErrorKind, Released, Router, RouterBuilder,
+    Cause, Config, Error, Fence, Guard, Init, MemoryNode, NodeConfig, NodeErrorKind, Released,
+    Router, RouterBuilder,
 };
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::process::{ServerProcess, free_port};
@@ -941,6 +942,26 @@ async fn a_plan_to_move_behind_sentinels_begins_with_their_credentials() {
         "{output:?}"
     );
     assert!(text.contains("next: step 1, then"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_router_reads_the_sentinel_password_of_a_new_node_from_its_file() {
+    let (watched, plain) = (Watched::start(1), RedisServer::start());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let node = |name: &str, url: String| format!("[[node]]\nname = '{name}'\nurl = '{url}'\n");
+    let settings = "[router]\ninit = 'now'\nttl = '2s'\nmax_ttl = '2s'\nview_lease = '1s'\n";
+    let text = settings.to_owned() + &node("b", plain.url());
+    std::fs::write(&file, &text).unwrap();
+    let start = || Router::connect(Config::load(file.path()).unwrap());
+    let running = start().await.unwrap();
+    std::fs::write(&file, text + &node("a", watched.url())).unwrap();
+    let operator = start().await.unwrap();
+    let rebalancer = operator.rebalancer();
+    let change = Change::Add(NodeConfig::new("a", watched.url()));
+    let plan = rebalancer.plan([change]).await.unwrap();
+    rebalancer.apply(&plan, |_| {}).await.unwrap();
+    let guard = granted(&running, &key_of_a(&operator)).await;
+    assert_eq!(guard.fence().epoch(), operator.view().id().epoch);
 }
 
 #[tokio::test(flavor = "multi_thread")]

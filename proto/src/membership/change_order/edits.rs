@@ -44,7 +44,7 @@ pub(super) fn between(old: &Topology, new: &Topology, other_logins: &[String]) -
             edit.extend(value.map(|value| format!(", {key} = {value}")));
         }
         if other_logins.contains(&node.name) {
-            edit += ", and its user and password";
+            edit += ", and its credentials";
         }
         edits.push(edit);
     }

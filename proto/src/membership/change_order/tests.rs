@@ -104,7 +104,7 @@ fn another_login_goes_first_and_refusals_pause() {
     };
     let expected = [
         r#"[router]: set on_mismatch = "follow""#,
-        r#"add [[node]] with name = "e", url = "memory://e", and its user and password"#,
+        r#"add [[node]] with name = "e", url = "memory://e", and its credentials"#,
         "APPLY",
         r#"remove [[node]] "d""#,
         r#"[[node]] "e": set anchor = "d""#,

@@ -11,6 +11,9 @@ use crate::config::node_url::{self, Endpoint, Login, NodeUrl};
 use crate::config::{Password, TlsConfig, substitute};
 use crate::node::redis::options::RedisOptions;
 
+/// The URL parameters with the credentials for sentinels.
+const SENTINEL_LOGIN: &str = "sentinel_user and sentinel_password";
+
 /// A server, as a node's URL and options name it.
 pub(crate) struct Address {
     pub(crate) target: ConnectTarget,
@@ -18,6 +21,8 @@ pub(crate) struct Address {
     pub(crate) password: Option<Password>,
     /// Where to reload the credentials from.
     later_login: Option<CredentialsFile>,
+    /// Whether this is one of the node's sentinels, which have their own credentials.
+    is_sentinel: bool,
     pub(crate) database: u64,
     pub(crate) tls: TlsConfig,
     /// The hosts of a Sentinel or Redis Cluster URL. Those servers report IP addresses, while
@@ -83,7 +88,6 @@ impl Address {
     /// Parses the URL of a node that has these options.
     pub(crate) fn from_node(url: &str, options: &RedisOptions) -> Result<Self, String> {
         let mut address = Self::parse(url, options)?;
-        address.later_login.clone_from(&options.later_login);
         let user = options.username.as_ref().filter(|user| !user.is_empty());
         match (user, &options.password) {
             (None, None) => return Ok(address),
@@ -115,7 +119,11 @@ impl Address {
     pub(crate) fn login(&self) -> Result<CurrentLogin, String> {
         let (username, password) = (self.username.clone(), self.password.clone());
         let Some(later) = &self.later_login else {
-            let whence = password.as_ref().map(Password::describe_source);
+            let whence = if self.is_sentinel {
+                Some(format!("{SENTINEL_LOGIN} in the url"))
+            } else {
+                password.as_ref().map(Password::describe_source)
+            };
             return Ok(CurrentLogin {
                 username,
                 password,
@@ -142,11 +150,31 @@ impl Address {
             Self::from_node(&url, &options)
         });
         let written = written.map_err(|problem| format!("{later}: its url {problem}"))?;
+        let (chosen, fields) = if self.is_sentinel {
+            (
+                written.sentinel_with_login().unwrap_or(self),
+                SENTINEL_LOGIN,
+            )
+        } else {
+            (&written, "user and password")
+        };
         Ok(CurrentLogin {
-            username: written.username,
-            password: written.password,
-            source: format!("user and password of {later}"),
+            username: chosen.username.clone(),
+            password: chosen.password.clone(),
+            source: format!("{fields} of {later}"),
         })
+    }
+
+    /// Returns one of the node's sentinels, if the URL has credentials for them.
+    fn sentinel_with_login(&self) -> Option<&Self> {
+        let ConnectTarget::Service(service) = &self.target else {
+            return None;
+        };
+        service
+            .sentinels
+            .all
+            .iter()
+            .find(|it| it.password.is_some())
     }
 
     /// Returns the address of the server at `place`, with this node's login and database.
@@ -157,6 +185,7 @@ impl Address {
             username: self.username.clone(),
             password: self.password.clone(),
             later_login: self.later_login.clone(),
+            is_sentinel: self.is_sentinel,
             database: self.database,
             tls: self.tls.clone(),
             names: self.names.clone(),
@@ -200,16 +229,15 @@ impl Address {
                 is_tls,
             } => {
                 let sentinel = |at| {
-                    let target = node_url::ServerLocation::Host { at, is_tls };
-                    let (login, database) = (login.clone(), 0);
-                    Self::from_url(
-                        NodeUrl {
-                            location: target,
-                            login,
-                            database,
-                        },
-                        options,
-                    )
+                    let url = NodeUrl {
+                        location: node_url::ServerLocation::Host { at, is_tls },
+                        login: login.clone(),
+                        database: 0,
+                    };
+                    Self {
+                        is_sentinel: true,
+                        ..Self::from_url(url, options)
+                    }
                 };
                 let sentinels = sentinels.into_iter().map(sentinel).collect();
                 ConnectTarget::Service(Service {
@@ -235,7 +263,8 @@ impl Address {
             target,
             username,
             password,
-            later_login: None,
+            later_login: options.later_login.clone(),
+            is_sentinel: false,
             database: url.database,
             tls: options.tls.clone(),
             names,

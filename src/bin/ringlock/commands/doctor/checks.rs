@@ -169,7 +169,7 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
     match error.kind() {
         NodeErrorKind::Denied => {
             report.ok("reachable", name, address);
-            let remedy = "correct the node's user and password, or the ACL of the user";
+            let remedy = "correct the node's credentials, or the ACL of the user";
             report.fail("credentials", name, error.to_string(), remedy);
         }
         NodeErrorKind::NotReady | NodeErrorKind::Overloaded => {

@@ -106,7 +106,7 @@ pub(super) async fn logins(
             let remedy = "before `ringlock apply`, add the node to the configuration file of every router; routers reload the file automatically, and those without a file need a restart";
             report.warn("login", Some(name), detail, remedy);
         } else {
-            let remedy = "first add the node with its user and password to the configuration file of every router: routers reload the file automatically";
+            let remedy = "first add the node with its credentials to the configuration file of every router: routers reload the file automatically";
             report.fail("login", Some(name), detail, remedy);
         }
     }
