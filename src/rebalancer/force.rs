@@ -157,6 +157,8 @@ impl Rebalancer {
     ///   or knows a later view, or a node serves an unreadable view. If the abandoned nodes are still
     ///   members, retry the call.
     /// - [`UnknownNode`](RebalanceError::UnknownNode): a named node is not a member.
+    /// - [`Newcomer`](RebalanceError::Newcomer): `changes` adds, replaces or moves a node. Nothing
+    ///   was changed; apply that change after the force.
     /// - [`Cluster`](RebalanceError::Cluster): the remaining nodes do not form a valid cluster.
     ///
     /// # Cancel safety
@@ -226,6 +228,7 @@ impl Rebalancer {
         abandoned: impl IntoIterator<Item = String>,
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<Assessment, RebalanceError> {
+        let changes = supported_changes(changes)?;
         let first_known = Arc::clone(&self.leases.nodes().view);
         // The refresh may fail because too few nodes are left.
         let _ = self.refreshed().await;
@@ -263,7 +266,7 @@ impl Rebalancer {
         if let Some(name) = abandoned.iter().find(is_unknown) {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
         }
-        let topology = remaining_topology(&before, &abandoned, changes)?;
+        let topology = remaining_topology(&before, &abandoned, &changes)?;
         let refusing = refusing_at_alias(&abandoned, registry).await;
         let mut answering = [view_nodes.handles(), &others.handles].concat();
         answering.retain(|it| {
@@ -284,7 +287,9 @@ impl Rebalancer {
         let statuses = left.iter().filter_map(|it| snapshot.status(&it.name));
         let configured = &membership.options.topology;
         Ok(Assessment {
-            goal: goal(&before, topology, configured, &foreign, &abandoned)?,
+            goal: goal(
+                &before, topology, &changes, configured, &foreign, &abandoned,
+            )?,
             before,
             statuses: statuses.cloned().collect(),
             left,
@@ -294,19 +299,42 @@ impl Rebalancer {
     }
 }
 
+/// Refuses changes that bring in a server or an address. A force bootstraps only the remaining members.
+fn supported_changes(
+    changes: impl IntoIterator<Item = Change>,
+) -> Result<Vec<Change>, RebalanceError> {
+    let changes: Vec<Change> = changes.into_iter().collect();
+    match changes.iter().find_map(Change::introduces) {
+        Some(node) => Err(RebalanceError::Newcomer {
+            name: node.name,
+            reason: "a force cannot add, replace or move a node: apply that change afterward"
+                .into(),
+        }),
+        None => Ok(changes),
+    }
+}
+
 /// Returns the goal of continuing the cluster of `before` with the `remaining` topology.
 fn goal(
     before: &View,
     remaining: Topology,
+    changes: &[Change],
     configured: &Topology,
     foreign: &ForeignViews,
     abandoned: &BTreeSet<String>,
-) -> Result<Goal, Error> {
+) -> Result<Goal, RebalanceError> {
     let mut goal = Goal::force(before, remaining);
     goal.cover_configuration(configured);
+    // Only the limits that the caller sets with the force may exceed the configured ones.
+    for change in changes
+        .iter()
+        .filter(|it| matches!(it, Change::Permits { .. }))
+    {
+        change.apply(&mut goal.topology, |_| String::new())?;
+    }
     let mut abandoned_nodes = configured.nodes.clone();
     abandoned_nodes.retain(|node| abandoned.contains(&node.name));
-    goal.cover(foreign, &abandoned_nodes)?;
+    goal.cover(foreign, &abandoned_nodes).map_err(Error::from)?;
     Ok(goal)
 }
 
@@ -364,14 +392,13 @@ async fn stop_abandoned(answering: &[NodeHandle], goal: &Goal) {
 fn remaining_topology(
     before: &View,
     abandoned: &BTreeSet<String>,
-    changes: impl IntoIterator<Item = Change>,
+    changes: &[Change],
 ) -> Result<Topology, RebalanceError> {
-    let changes: Vec<Change> = changes.into_iter().collect();
     let reduce = |topology: &Topology| -> Result<Topology, RebalanceError> {
         let mut topology = topology.clone();
         let nodes = &mut topology.nodes;
         nodes.retain(|node| !abandoned.contains(&node.name));
-        for change in changes.clone() {
+        for change in changes {
             change.apply(&mut topology, |_| String::new())?;
         }
         if changes.iter().any(sets_default_replicas) {

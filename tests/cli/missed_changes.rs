@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringlock::{Config, Init, Router};
+use ringlock::{Change, Config, Init, Router};
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use rustix::process::Signal;
@@ -405,4 +405,31 @@ fn a_drained_node_does_not_make_a_connect_forget_the_latest_view() {
         &testbed,
         &format!("ringlock exec --nodes {url} k --ttl 3s -- true"),
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_force_that_sets_one_permit_limit_still_lowers_the_others() {
+    let mut testbed = Testbed::new(2, 1);
+    let configure = |permits: u16| {
+        let limits = ["api/", "other/"]
+            .map(|prefix| format!("[[permits]]\nprefix = '{prefix}'\npermits = {permits}\n"));
+        testbed.configure(&testbed.urls(), 1, &format!("{SHORT}\n{}", limits.concat()));
+    };
+    configure(3);
+    succeed(&testbed, "ringlock init --now");
+    configure(1);
+    let config = Config::load(testbed.file()).unwrap();
+    let router = Router::connect(config).await.unwrap();
+    testbed.servers[1].kill();
+    let change = Change::Permits {
+        prefix: "other/".into(),
+        permits: Some(2),
+    };
+    router
+        .rebalancer()
+        .force(["b".into()], [change], |_| {})
+        .await
+        .unwrap();
+    let limits = ["api/", "other/"].map(|it| router.view().topology().permits_of(it));
+    assert_eq!(limits, [Some(1), Some(2)]);
 }

@@ -1,7 +1,7 @@
 //! Continuing without the majority.
 
 use ringlock::rebalancer::RebalanceError;
-use ringlock::{Change, Error, Rebalancer, Router};
+use ringlock::{Change, Error, NodeConfig, Rebalancer, Router};
 
 use crate::rebalancing::{MAX_TTL, VIEW_LEASE, apply, builder, connect, epoch, key_of, newcomer};
 use ringlock_test_support::node::{direct, quarantine_as};
@@ -262,6 +262,36 @@ async fn it_refuses_what_needs_no_force() {
                 let guard = router.acquire("k").await.unwrap();
                 guard.release().await.unwrap();
             }
+        }
+    }
+}
+
+#[tokio::test]
+async fn changes_with_a_new_address_are_refused_before_anything_stops() {
+    for arm in ARMS {
+        let cluster = Cluster::start(arm, 2);
+        let router = connect(&cluster, 2, 1).await;
+        cluster.nodes[1].stop();
+        let spare = NodeConfig::new("d", "memory://d");
+        for change in [
+            Change::Move {
+                node: name(0),
+                url: spare.url.clone(),
+            },
+            Change::Replace {
+                node: name(0),
+                by: spare.clone(),
+            },
+            Change::Add(spare),
+        ] {
+            let result = router
+                .rebalancer()
+                .force([name(1)], [change], |_| panic!("it waits"))
+                .await;
+            assert!(
+                matches!(result, Err(RebalanceError::Newcomer { .. })),
+                "{result:?}"
+            );
         }
     }
 }

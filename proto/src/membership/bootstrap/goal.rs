@@ -223,12 +223,7 @@ impl Goal {
         let wait = configured.max_ttl() + configured.view_lease();
         self.requirements.wait = self.requirements.wait.max(wait);
         self.keep_waiting(configured);
-        // Limits that the operator changes with the force stay as given.
-        let is_unchanged =
-            |view: &View| topologies(view).any(|it| it.permits == self.topology.permits);
-        if self.known_view.as_ref().is_some_and(is_unchanged) {
-            self.limit_permits(configured);
-        }
+        self.limit_permits(configured);
     }
 
     /// Creates the goal for finishing an interrupted `force` of the cluster of `view`. The
