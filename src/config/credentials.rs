@@ -7,6 +7,8 @@ use std::fmt;
 use std::path::PathBuf;
 
 use crate::config::{Config, NodeConfig};
+#[cfg(feature = "redis")]
+use crate::config::{node_url::NodeUrl, substitute};
 
 impl Config {
     /// Returns the configuration of the node `name`. If the node is not configured, falls back to
@@ -19,8 +21,8 @@ impl Config {
 
     /// Returns a configuration for the node `name` at `address`, ignoring any configured address.
     ///
-    /// Credentials in `address` are kept. Otherwise a configured node uses its own credentials, and
-    /// any other node uses those of the first configured node that has any.
+    /// Credentials in `address` are kept. Otherwise they come from the entry with this name, or
+    /// else with this address. Any other node uses those of the first configured node that has any.
     ///
     /// Environment variables are expanded when credentials are copied. If the source URL refers to
     /// an unset variable, that URL is returned instead of `address`. Connecting then reports the
@@ -31,7 +33,7 @@ impl Config {
         let mut node = NodeConfig::new(name, address);
         node.durable = own.is_some_and(|own| own.durable);
         #[cfg(feature = "redis")]
-        let _ = match own {
+        let _ = match own.or_else(|| self.at_address(address)) {
             Some(own) => copy_credentials(&mut node, own),
             None => self.nodes.iter().any(|by| copy_credentials(&mut node, by)),
         };
@@ -40,6 +42,15 @@ impl Config {
 
     pub(crate) fn named(&self, name: &str) -> Option<&NodeConfig> {
         self.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// Returns the entry at `address`. In a list of URLs, entries do not have the cluster's names.
+    #[cfg(feature = "redis")]
+    fn at_address(&self, address: &str) -> Option<&NodeConfig> {
+        self.nodes.iter().find(|node| {
+            let url = resolved(&node.url).and_then(|url| NodeUrl::parse(&url));
+            url.is_ok_and(|url| url.to_string() == address)
+        })
     }
 
     /// Returns a handle for reloading the credentials of `name`, if the configuration came from a
@@ -80,14 +91,15 @@ impl fmt::Display for CredentialsFile {
     }
 }
 
+#[cfg(feature = "redis")]
+fn resolved(url: &str) -> Result<String, String> {
+    substitute(url, |name| std::env::var(name).ok())
+}
+
 /// Copies the credentials of `by` to `node`. Returns true if `by` had any, or if the URL of `node`
 /// already contains credentials.
 #[cfg(feature = "redis")]
 fn copy_credentials(node: &mut NodeConfig, by: &NodeConfig) -> bool {
-    use crate::config::node_url::NodeUrl;
-    use crate::config::substitute;
-
-    let resolved = |url: &str| substitute(url, |name| std::env::var(name).ok());
     let place = resolved(&node.url).and_then(|url| NodeUrl::parse(&url));
     if place.as_ref().is_ok_and(|place| place.login.is_some()) {
         return true;
@@ -111,7 +123,6 @@ fn copy_credentials(node: &mut NodeConfig, by: &NodeConfig) -> bool {
 #[cfg(all(test, feature = "redis"))]
 mod tests {
     use super::*;
-    use crate::config::node_url::NodeUrl;
 
     #[test]
     fn unconfigured_nodes_are_logged_in_to_as_the_first_user() {
@@ -136,6 +147,10 @@ mod tests {
             "redis://you:pw@x:6379"
         );
         assert_eq!(url(config.reach_at("d", "redis://me@x")), "redis://me@x");
+        assert_eq!(
+            url(config.reach_at("d", "redis://c:6379")),
+            "redis://you:pw@c:6379"
+        );
         assert!(config.reach_at("b", "redis://x").durable);
         assert!(!config.reach("d", "redis://x").durable);
     }

@@ -151,10 +151,7 @@ impl Address {
         });
         let written = written.map_err(|problem| format!("{later}: its url {problem}"))?;
         let (chosen, fields) = if self.is_sentinel {
-            (
-                written.sentinel_with_login().unwrap_or(self),
-                SENTINEL_LOGIN,
-            )
+            (written.first_sentinel().unwrap_or(self), SENTINEL_LOGIN)
         } else {
             (&written, "user and password")
         };
@@ -165,16 +162,11 @@ impl Address {
         })
     }
 
-    /// Returns one of the node's sentinels, if the URL has credentials for them.
-    fn sentinel_with_login(&self) -> Option<&Self> {
-        let ConnectTarget::Service(service) = &self.target else {
-            return None;
-        };
-        service
-            .sentinels
-            .all
-            .iter()
-            .find(|it| it.password.is_some())
+    fn first_sentinel(&self) -> Option<&Self> {
+        match &self.target {
+            ConnectTarget::Service(service) => service.sentinels.all.first(),
+            _ => None,
+        }
     }
 
     /// Returns the address of the server at `place`, with this node's login and database.
@@ -401,5 +393,22 @@ mod tests {
                 .unwrap()
                 .contains("password_file")
         );
+    }
+
+    #[test]
+    fn a_reloaded_url_without_a_sentinel_password_replaces_the_inherited_one() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text =
+            "[[node]]\nname = 'a'\nurl = 'redis+sentinel://127.0.0.1/a?sentinel_password=s'\n";
+        std::fs::write(&file, text).unwrap();
+        let config = crate::config::Config::load(file.path()).unwrap();
+        let url = "redis+sentinel://127.0.0.1/b";
+        let node = config.reach_at("b", url);
+        let address =
+            Address::from_node(&node.url, &RedisOptions::from_config(&config, &node)).unwrap();
+        let password = || address.first_sentinel().unwrap().login().unwrap().password;
+        assert!(password().is_some());
+        std::fs::write(&file, format!("{text}[[node]]\nname = 'b'\nurl = '{url}'")).unwrap();
+        assert!(password().is_none());
     }
 }
