@@ -18,7 +18,7 @@ use crate::lease::{Hashed, Lease};
 use crate::mutations;
 use crate::network::Kind;
 use crate::outcomes::Context;
-use crate::properties::Seen;
+use crate::properties::{Claim, Seen};
 use crate::scenario::{Mutant, span};
 use crate::transfer;
 
@@ -45,12 +45,13 @@ fn drive(
         is_shared: token.mode().is_shared(),
         random: 0.0,
     };
+    let extra_release = mutations::extra_release(scenario, lease_state, &event);
     let mut driven = Driven {
         outcome: driver.on(lease_state, &moment, event),
         ..Driven::default()
     };
     mutations::believe(scenario, lease_state, now);
-    while let Some(action) = driver.poll() {
+    for action in std::iter::from_fn(|| driver.poll()).chain(extra_release) {
         match action {
             Action::Ask(node, step, request) => {
                 let request = mutations::asked(scenario, request);
@@ -109,7 +110,18 @@ impl Client {
             }
             match kind {
                 Kind::ReleaseOutcome => {}
-                Kind::LateRelease => context.model.see(Seen::ReleasedAgain),
+                Kind::LateRelease => {
+                    context.model.see(Seen::ReleasedAgain);
+                    if op.record_cleanup(to)
+                        && context
+                            .model
+                            .scenario
+                            .claims
+                            .contains(&Claim::ReleaseInTime)
+                    {
+                        context.broken = Some(Claim::ReleaseInTime);
+                    }
+                }
                 _ => op.waits.push((to, kind)),
             }
             self.send(context, (op.serial, kind), to, request);

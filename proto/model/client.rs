@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringlock_proto::confirmation::Confirmations;
 use ringlock_proto::driver::Driver;
-use ringlock_proto::lease::Token;
+use ringlock_proto::lease::{Loss as LeaseLoss, Token};
 use ringlock_proto::lease_record::reserve::Reserve;
 use ringlock_proto::lease_record::state::{LeaseState, Terms};
 use ringlock_proto::membership::view::View;
@@ -14,7 +14,7 @@ use ringlock_proto::operation::extend::Extend;
 use ringlock_proto::operation::machine::{Event, Machine, Step, confirms_view};
 use ringlock_proto::operation::release::ReleaseVotes;
 use ringlock_proto::operation::running::Running;
-use ringlock_proto::quorum::Placement;
+use ringlock_proto::quorum::{Placement, VoterSet};
 use ringlock_proto::time::Instant;
 
 use crate::cluster::{key, member};
@@ -54,6 +54,8 @@ pub(crate) struct Op {
     pub(crate) view: Arc<View>,
     pub(crate) t0: u8,
     pub(crate) waits: Vec<(usize, Kind)>,
+    /// The nodes to which this extend has sent a RELEASE after the holder released the lease.
+    pub(crate) cleaned_up: VoterSet,
     /// Confirmations of the operation's view, once the client has moved to another view.
     confirmations: Option<Confirmations>,
     /// Whether another client could have had a quorum before the operation started. Used in
@@ -87,6 +89,19 @@ impl Op {
     /// Whether this is an extend that is still running after its lease has ended.
     pub(crate) fn is_left_over(&self) -> bool {
         self.lease_state.is_some() && matches!(self.machine(), Some(Running::Extend(_)))
+    }
+
+    /// Records a RELEASE that follows a late reply from `node`. Returns true if such requests
+    /// could make the holder's own release miss its quorum, because threads send them in any order.
+    pub(crate) fn record_cleanup(&mut self, node: usize) -> bool {
+        let end = self.lease_state.as_ref().and_then(|it| it.0.ended());
+        let (Some(LeaseLoss::Released), Some(machine)) = (end, self.machine()) else {
+            return false;
+        };
+        let placement = *machine.placement();
+        let voter = member(&self.view, node).and_then(|node| placement.voter(node));
+        self.cleaned_up = self.cleaned_up.union(voter.into_iter().collect());
+        placement.is_blocked_by(self.cleaned_up)
     }
 
     /// The placement of an operation whose votes alone do not confirm its view.
@@ -168,8 +183,7 @@ impl Client {
         } else {
             span(0)
         };
-        let is_kept_anyway =
-            scenario.is(Mutant::ExtendedRetained) || scenario.is(Mutant::SharedRetained);
+        let is_kept_anyway = scenario.is(Mutant::SharedRetained);
         lease.is_last |= scenario.retain > 0 && !is_kept_anyway;
         let ttl = ttl(ticks, mutations::max_ttl(scenario, &self.view));
         let (lease_state, newest) = (&mut lease.lease_state.0, Some(Arc::clone(&self.view)));
@@ -324,6 +338,7 @@ impl Client {
             view,
             t0: context.tick,
             waits: Vec::new(),
+            cleaned_up: VoterSet::NONE,
             confirmations: None,
             is_behind_intent: false,
             has_gap,

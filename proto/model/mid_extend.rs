@@ -28,7 +28,7 @@ const MID_EXTEND_CONTENDED: Scenario = Scenario {
 };
 
 /// The lease could have been retained.
-pub(crate) const MID_EXTEND_RETAINED: Scenario = Scenario {
+const MID_EXTEND_RETAINED: Scenario = Scenario {
     name: "retained and ended amid an extend",
     ends_mid_extend: true,
     claims: Claim::ALL,

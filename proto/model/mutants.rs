@@ -6,7 +6,7 @@
 //! lease guards the same, and the rule is tested with the machines. Others are the
 //! final status check of a new start, and that it quarantines members that kept
 //! their data: a view with nonces that no member has is void, and kept entries still
-//! block the key.
+//! block the key. Reusing a lease during its extend (I3) would only lose a healed entry.
 
 use std::time::Instant;
 
@@ -40,7 +40,7 @@ use crate::lowered_epochs::{
     EARLIER_SNAPSHOT, RESTARTED_AFTER_RAISE, RESUMED_WITH_FEWER_NODES, RESUMED_WITH_OTHER_PREFIX,
     RESUMED_WITH_SHORTER_TTL, RESUMED_WITHOUT_WAIT, SNAPSHOT_ON_FORMER_PRIMARY,
 };
-use crate::mid_extend::{MID_EXTEND, MID_EXTEND_RETAINED};
+use crate::mid_extend::MID_EXTEND;
 use crate::missed_changes::{
     FORCED_AFTER_MISSED_CHANGE, FORCED_WITHOUT_VIEW, LAGGING_REPLICA, LOST_DURING_CONNECT,
     MISSED_CHANGE, OUTDATED_COORDINATOR, OUTDATED_QUARANTINE, OUTDATED_RIVAL, OUTDATED_SINGLE_NODE,
@@ -120,8 +120,8 @@ each_is_caught! { Mutant;
     with_a_release_that_overtakes: ReleaseOvertakes in LATE,
     with_silent_nodes_that_are_not_released: SilentForgotten in LATE,
     with_an_entry_that_is_made_behind_its_release: LateEntryStays in MID_EXTEND,
+    with_a_renewed_entry_that_is_released_twice: KeptEntryReleased in MID_EXTEND,
     with_a_lapsed_lease_that_is_not_released: LapseUnreleased in MID_EXTEND,
-    with_a_lease_retained_during_its_extend: ExtendedRetained in MID_EXTEND_RETAINED,
     with_an_attempt_that_asks_nobody_else: RestUnasked in OVERLAP,
     with_a_recreated_cluster_one_tick_early: ShortWait in REINITIALIZE,
     #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::confirmation::Confirmations;
+use ringlock_proto::driver::Action;
 use ringlock_proto::lease::{Fence, Ttl};
 use ringlock_proto::lease_record::state::LeaseState;
 use ringlock_proto::membership::recovery::BOOTSTRAP_EPOCH_GAP;
@@ -11,7 +12,7 @@ use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{Reply, Request};
 use ringlock_proto::operation::known::Known;
-use ringlock_proto::operation::machine::Step;
+use ringlock_proto::operation::machine::{Event, Step};
 use ringlock_proto::quorum::{Placement, VoterSet, blocking_set_size};
 use ringlock_proto::time::{Instant, valid_until, with_drift_margin};
 use ringlock_ring::NodeIndex;
@@ -52,6 +53,24 @@ pub(crate) fn is_unsent(
         (Some(Mutant::RestUnasked), Kind::Main) => after == Some(Step::WriteBack),
         _ => false,
     }
+}
+
+/// Returns the RELEASE that a mutant adds in response to `event`.
+pub(crate) fn extra_release(
+    scenario: &Scenario,
+    lease_state: &LeaseState<Arc<View>>,
+    event: &Event,
+) -> Option<Action> {
+    let Event::Answered {
+        from,
+        answer: Ok(Reply::Kept { .. }),
+        ..
+    } = event
+    else {
+        return None;
+    };
+    let is_sent = scenario.is(Mutant::KeptEntryReleased) && lease_state.ended().is_some();
+    is_sent.then_some(Action::Release(*from, None))
 }
 
 /// The longest TTL that a client requests.

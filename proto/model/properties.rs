@@ -24,6 +24,8 @@ pub(crate) enum Claim {
     Fence,
     /// Every entry that an attempt leaves on a node has a release pending.
     NoOrphan,
+    /// The cleanup after an extend never makes a release look too late, even if it arrives first.
+    ReleaseInTime,
     /// An operation finishes once all of its requests are answered.
     Ends,
     /// Two views of one epoch are never decided.
@@ -69,6 +71,7 @@ impl Claim {
         Self::FenceOrder,
         Self::Fence,
         Self::NoOrphan,
+        Self::ReleaseInTime,
         Self::Ends,
     ];
 
@@ -202,6 +205,7 @@ impl Claim {
             Self::FenceOrder => unbroken!(FenceOrder, "S2a fences in order"),
             Self::Fence => unbroken!(Fence, "S2b fences apart"),
             Self::NoOrphan => unbroken!(NoOrphan, "L1 no orphans"),
+            Self::ReleaseInTime => unbroken!(ReleaseInTime, "R2 released in time"),
             Self::OneDocument => unbroken!(OneDocument, "one view per epoch"),
             Self::OneCluster => Property::always("one cluster", |_, world: &World| {
                 let serves =

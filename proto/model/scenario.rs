@@ -346,12 +346,12 @@ pub(crate) enum Mutant {
     SilentForgotten,
     /// Entries that an extend renews or creates after its lease has ended are not released.
     LateEntryStays,
+    /// An entry that an extend has only renewed is released a second time.
+    KeptEntryReleased,
     /// A lapsed lease is not released; its entries are left to expire.
     LapseUnreleased,
     /// After a write-back that fails, the rest of a joint placement is not asked.
     RestUnasked,
-    /// A lease whose extend is under way is kept for the next caller of its process.
-    ExtendedRetained,
     /// A RELEASE may overtake the ACQUIRE that it undoes.
     ReleaseOvertakes,
     /// Quarantine ends one tick early.

@@ -334,11 +334,6 @@ impl Explored {
             }
             if scenario.ends_mid_extend && client.is_holder() {
                 acts.push(Act::Release(who));
-                acts.extend(
-                    scenario
-                        .is(Mutant::ExtendedRetained)
-                        .then_some(Act::Rest(who)),
-                );
             }
             // Within its first tick an operation has no reason to give up.
             if world.tick > op.t0 {

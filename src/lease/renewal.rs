@@ -59,7 +59,7 @@ impl Lease {
             });
         };
         if let Some(retained) = &self.retained {
-            // I3: if the lease were reused, a late reply would release the next caller's lock.
+            // I3: if the lease were reused, a late reply could release an entry of the next caller.
             retained.end();
         }
         let limit = Some(params.valid_until);

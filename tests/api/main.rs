@@ -34,6 +34,7 @@ mod permits;
 #[cfg(feature = "test-util")]
 mod read_load;
 mod recipes;
+mod release_outcome;
 mod reserve;
 mod retention;
 mod runtimes;

@@ -93,7 +93,8 @@ impl ReleaseVotes {
     /// Returns the outcome (R2), or `None` if more replies are needed to decide it.
     #[inline]
     pub fn outcome(&self, placement: &Placement) -> Option<ReleaseOutcome> {
-        if placement.is_blocked_by(self.gone) {
+        // A request that failed may have deleted the entry that its retry did not find.
+        if placement.is_blocked_by(self.gone.minus(self.failed)) {
             let is_taken = self.is_taken;
             Some(ReleaseOutcome::TooLate { is_taken })
         } else if placement.has_quorum(self.released) {

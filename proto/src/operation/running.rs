@@ -66,9 +66,11 @@ impl Running {
             is_made || step == making && answer.as_ref().is_err_and(|error| !error.is_unsent());
         may_be_made
             && match (self, end) {
-                (Self::Extend(_), Loss::Released) => true,
-                // H1: a kept entry must remain for the process that adopts the lease.
-                (Self::Extend(_), Loss::HandedOver) => !matches!(answer, Ok(Reply::Kept { .. })),
+                // KEPT has created nothing. A second RELEASE could overtake the holder's own, which
+                // would then report a lost lease (R2), or take the entry from its adopter (H1).
+                (Self::Extend(_), Loss::Released | Loss::HandedOver) => {
+                    !matches!(answer, Ok(Reply::Kept { .. }))
+                }
                 (_, Loss::Released | Loss::HandedOver) => false,
                 _ => true,
             }
@@ -178,7 +180,7 @@ mod tests {
             (&attempt, Step::Main, &silence, [true, true, false, false]),
             (&attempt, Step::Main, &unsent, [false; 4]),
             (&attempt, Step::WriteBack, &silence, [false; 4]),
-            (&extend, Step::Main, &kept, [true, true, true, false]),
+            (&extend, Step::Main, &kept, [true, true, false, false]),
             (&extend, Step::Heal, &made, [true; 4]),
             (&extend, Step::Heal, &silence, [true; 4]),
             (&extend, Step::Heal, &unsent, [false; 4]),

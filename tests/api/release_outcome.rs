@@ -1,0 +1,96 @@
+//! A release reports a lost lease only if something else has removed the lease's entries.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use ringlock::node::{Node, ReplyTo};
+use ringlock::proto::node::message::{NodeError, NodeErrorKind, Request};
+use ringlock::{Instant, MemoryNode, Released, Router};
+use ringlock_test_support::{KEY, TEST_TIMEOUT, eventually, is_waiting, name};
+
+/// An in-memory node that answers an extend just before the release reaches it, as a connection's
+/// task can on another thread.
+#[derive(Debug)]
+struct RacingNode {
+    node: MemoryNode,
+    extend: Mutex<Option<(Request, Instant, ReplyTo)>>,
+    /// Whether to execute the next release but keep its reply in `lost_reply`.
+    loses_reply: AtomicBool,
+    lost_reply: Mutex<Option<ReplyTo>>,
+    releases: Mutex<usize>,
+}
+
+impl Node for RacingNode {
+    fn submit(&self, request: Request, deadline: Instant, mut reply: ReplyTo) {
+        match request {
+            Request::Extend { .. } => *self.extend.lock() = Some((request, deadline, reply)),
+            Request::Release { .. } => {
+                let extend = self.extend.lock().take();
+                if let Some((request, deadline, reply)) = extend {
+                    self.node.submit(request, deadline, reply);
+                }
+                if self.loses_reply.swap(false, Ordering::Relaxed) {
+                    *self.lost_reply.lock() =
+                        Some(std::mem::replace(&mut reply, ReplyTo::nobody()));
+                }
+                self.node.submit(request, deadline, reply);
+                *self.releases.lock() += 1;
+            }
+            _ => self.node.submit(request, deadline, reply),
+        }
+    }
+
+    fn address(&self) -> String {
+        self.node.address()
+    }
+
+    fn is_embedded(&self) -> bool {
+        true
+    }
+
+    fn close(&self) {}
+}
+
+async fn cluster(replicas: usize) -> (Router, Vec<Arc<RacingNode>>) {
+    let (mut builder, mut nodes) = (Router::builder().replicas(replicas), Vec::new());
+    for index in 0..replicas {
+        let node = Arc::new(RacingNode {
+            node: MemoryNode::new(name(index)),
+            extend: Mutex::default(),
+            loses_reply: AtomicBool::new(false),
+            lost_reply: Mutex::default(),
+            releases: Mutex::default(),
+        });
+        builder = builder.custom_node(name(index), Arc::clone(&node) as Arc<dyn Node>);
+        nodes.push(node);
+    }
+    (builder.connect().await.unwrap(), nodes)
+}
+
+#[tokio::test]
+async fn a_release_during_an_extend_is_in_time() {
+    for replicas in [1, 3] {
+        let (router, nodes) = cluster(replicas).await;
+        let guard = router.acquire(KEY).await.unwrap();
+        assert!(is_waiting(&mut pin!(guard.extend())).await);
+        assert_eq!(guard.release().await.unwrap(), Released::InTime);
+        assert!(router.drained().await);
+        assert!(nodes.iter().all(|it| it.node.locked().is_empty()));
+    }
+}
+
+#[tokio::test]
+async fn a_retried_release_that_finds_no_entry_is_not_too_late() {
+    let (router, nodes) = cluster(1).await;
+    let node = &nodes[0];
+    let guard = router.acquire(KEY).await.unwrap();
+    node.loses_reply.store(true, Ordering::Relaxed);
+    let mut release = pin!(guard.release());
+    assert!(is_waiting(&mut release).await);
+    let reset = NodeError::new(NodeErrorKind::Unreachable, "connection reset");
+    node.lost_reply.lock().take().unwrap().send(Err(reset));
+    eventually(TEST_TIMEOUT, "the retry", || *node.releases.lock() == 2).await;
+    assert_eq!(release.await.unwrap(), Released::Unknown);
+}
