@@ -133,7 +133,7 @@ impl Explored {
         let view = earlier_view_of(nodes(self.scenario.plan().homes()));
         let mut goal = Goal::force(&view, nodes(plan.homes()).topology());
         if !self.scenario.is(Mutant::ConfiguredTimesIgnored) {
-            goal.cover_configuration(&plan.topology());
+            goal.cover_configuration(&plan.topology(), &[]);
         }
         goal
     }

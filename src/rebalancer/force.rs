@@ -324,14 +324,11 @@ fn goal(
     abandoned: &BTreeSet<String>,
 ) -> Result<Goal, RebalanceError> {
     let mut goal = Goal::force(before, remaining);
-    goal.cover_configuration(configured);
-    // Only the limits that the caller sets with the force may exceed the configured ones.
-    for change in changes
-        .iter()
-        .filter(|it| matches!(it, Change::Permits { .. }))
-    {
-        change.apply(&mut goal.topology, |_| String::new())?;
-    }
+    let chosen = changes.iter().filter_map(|change| match change {
+        Change::Permits { prefix, .. } => Some(prefix.as_str()),
+        _ => None,
+    });
+    goal.cover_configuration(configured, &chosen.collect::<Vec<_>>());
     let mut abandoned_nodes = configured.nodes.clone();
     abandoned_nodes.retain(|node| abandoned.contains(&node.name));
     goal.cover(foreign, &abandoned_nodes).map_err(Error::from)?;

@@ -219,11 +219,19 @@ impl Goal {
 
     /// Applies the `configured` times, permit limits and `on_data_loss` to a `force` where they are
     /// stricter. The remaining nodes are a minority, and may have missed a change (F1).
-    pub fn cover_configuration(&mut self, configured: &Topology) {
+    ///
+    /// The limits of the `chosen` prefixes stay as they are: the operator has set them with the force.
+    pub fn cover_configuration(&mut self, configured: &Topology, chosen: &[&str]) {
         let wait = configured.max_ttl() + configured.view_lease();
         self.requirements.wait = self.requirements.wait.max(wait);
         self.keep_waiting(configured);
+        let is_chosen = |limit: &PermitLimit| chosen.contains(&limit.prefix.as_str());
+        let mut kept = self.topology.permits.clone();
+        kept.retain(is_chosen);
         self.limit_permits(configured);
+        self.topology.permits.retain(|limit| !is_chosen(limit));
+        self.topology.permits.extend(kept);
+        self.topology = self.topology.clone().canonical();
     }
 
     /// Creates the goal for finishing an interrupted `force` of the cluster of `view`. The

@@ -25,7 +25,7 @@ fn a_force_covers_a_change_that_the_remaining_nodes_have_missed() {
     let mut configured = with_permits(1);
     configured.max_ttl_ms = 90_000;
     let mut goal = Goal::force(&missed, missed.topology().clone());
-    goal.cover_configuration(&configured);
+    goal.cover_configuration(&configured, &[]);
     assert_eq!(goal.requirements.wait, secs(90 + 10));
     for goal in [goal, Goal::finish_force(&missed, configured)] {
         assert_eq!(goal.topology.permits_of("jobs/"), Some(1));
@@ -48,7 +48,7 @@ fn a_force_during_a_change_does_not_exceed_the_configured_permits() {
     let nonces = [("a".into(), "a".into())].into();
     let joint = View::joint(8, with_permits(1), with_permits(3), 8, &nonces).unwrap();
     let mut goal = Goal::force(&joint, with_permits(3));
-    goal.cover_configuration(&with_permits(1));
+    goal.cover_configuration(&with_permits(1), &[]);
     assert_eq!(goal.topology.permits_of("jobs/"), Some(1));
 }
 
