@@ -19,7 +19,7 @@ use crate::proto::membership::view::View;
 mod addresses;
 pub(crate) mod credentials;
 mod duration;
-mod environment;
+pub(crate) mod environment;
 mod file;
 mod node;
 #[cfg(feature = "redis")]
@@ -35,7 +35,7 @@ pub(crate) mod topology_diff;
 
 pub use self::addresses::IntoConfig;
 pub use self::duration::parse_duration;
-pub(crate) use self::environment::substitute;
+pub(crate) use self::environment::expand_variables;
 pub use self::node::NodeConfig;
 use self::origin::Origin;
 pub use self::password::Password;
@@ -651,11 +651,15 @@ mod tests {
     fn secrets_come_from_the_environment_and_stay_unseen() {
         let lookup = |name: &str| (name == "PW").then(|| "s3cret".to_owned());
         assert_eq!(
-            substitute("redis://:${PW}@h", lookup).unwrap(),
+            environment::substitute("redis://:${PW}@h", lookup).unwrap(),
             "redis://:s3cret@h"
         );
-        assert!(substitute("${NO}", lookup).unwrap_err().contains("NO"));
-        assert!(substitute("${PW", lookup).is_err());
+        assert!(
+            environment::substitute("${NO}", lookup)
+                .unwrap_err()
+                .contains("NO")
+        );
+        assert!(environment::substitute("${PW", lookup).is_err());
         let node = NodeConfig::new("a", "redis://:s3cret@h");
         let node = node.password(Password::from_fn(|| Ok("s3cret".into())));
         let config = Config::default().node(node);

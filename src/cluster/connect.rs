@@ -122,7 +122,7 @@ async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<
     let names = names_in(&known, &seeds, &snapshot);
     if !names.is_empty() {
         options.rename(&names);
-        registry.rename(&names)?;
+        registry.rename(&names, &snapshot)?;
         return Ok(Round::Adapted);
     }
     // F2: only a file can finish a force, because the stored view still names the abandoned nodes.

@@ -1,7 +1,7 @@
 //! A router's nodes by name. A node is created when the configuration or a view first lists it, and
 //! dropped when neither does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::cluster::alias::AliasedNode;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, RouterConfig, substitute};
+use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, RouterConfig, expand_variables};
 use crate::node::{MemoryNode, Node};
 use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::view::View;
@@ -27,9 +27,27 @@ struct Contents {
     /// The key prefix that a view may record. With a default or adopted prefix that is the router's
     /// own, and otherwise the first one that the router finds.
     cluster_prefix: Option<String>,
+    /// The entries that got a member's name by their address alone. Their credentials are untested.
+    matched_by_address: BTreeSet<String>,
 }
 
 impl Contents {
+    /// Replaces the configured node `name` with one that has the current settings.
+    fn recreate(&mut self, name: &str) -> Result<(), ConfigError> {
+        let known = self.known.get_mut(name).filter(|known| !known.is_given);
+        let (Some(known), Some(entry)) = (known, self.config.named(name)) else {
+            return Ok(());
+        };
+        known.node.close();
+        known.node = if self.matched_by_address.contains(name) {
+            let (config, node) = self.config.with_inherited_credentials(entry);
+            create_node(&config, &node)?
+        } else {
+            create_node(&self.config, entry)?
+        };
+        Ok(())
+    }
+
     /// Rejects a cluster that was recreated with a different key prefix by a process unaware of the
     /// old one. That process and this router would not exclude each other (C12).
     fn check_key_prefix(&mut self, view: &View) -> Result<(), ConfigError> {
@@ -96,30 +114,37 @@ impl NodeRegistry {
             config: config.clone(),
             known: nodes,
             cluster_prefix: is_default.then(|| encode_key_prefix(prefix)),
+            matched_by_address: BTreeSet::new(),
         })))
     }
 
     /// Renames configured nodes to match the cluster. `names` contains pairs of the configured name
-    /// and the cluster's name.
-    pub(crate) fn rename(&self, names: &[(Arc<str>, String)]) -> Result<(), ConfigError> {
+    /// and the cluster's name, and `seeds` is the poll that they were derived from.
+    pub(crate) fn rename(
+        &self,
+        names: &[(Arc<str>, String)],
+        seeds: &ClusterSnapshot<'_>,
+    ) -> Result<(), ConfigError> {
         let mut contents = self.0.lock();
-        let Contents { config, known, .. } = &mut *contents;
         for (own, served) in names {
-            let Some(mut node) = known.remove(&**own) else {
+            let Some(mut node) = contents.known.remove(&**own) else {
                 continue;
             };
-            let configured = config.nodes.iter_mut().find(|node| *node.name == **own);
-            if let Some(configured) = configured {
-                configured.name.clone_from(served);
-                // Recreate the node, because its connection labels events and metrics by name.
-                if !node.is_given {
-                    let configured = configured.clone();
-                    node.node.close();
-                    node.node = create_node(config, &configured)?;
-                }
-            }
             node.meter = NodeMeter::new(served);
-            known.insert(served.clone(), node);
+            contents.known.insert(served.clone(), node);
+            if let Some(entry) = contents
+                .config
+                .nodes
+                .iter_mut()
+                .find(|it| *it.name == **own)
+            {
+                entry.name.clone_from(served);
+            }
+            if seeds.status(own).is_none() {
+                contents.matched_by_address.insert(served.clone());
+            }
+            // The connection labels events and metrics by name.
+            contents.recreate(served)?;
         }
         Ok(())
     }
@@ -136,14 +161,11 @@ impl NodeRegistry {
         config.router.key_prefix = prefix.into();
         config.check()?;
         known.retain(|name, known| known.is_given || config.named(name).is_some());
-        for node in &config.nodes {
-            if let Some(known) = known.get_mut(&node.name).filter(|known| !known.is_given) {
-                known.node.close();
-                (known.node, known.address, known.aliased) =
-                    (create_node(config, node)?, None, None);
-            }
+        for known in known.values_mut().filter(|known| !known.is_given) {
+            (known.address, known.aliased) = (None, None);
         }
-        Ok(())
+        let names: Vec<String> = known.keys().cloned().collect();
+        names.iter().try_for_each(|name| contents.recreate(name))
     }
 
     /// Chooses an address for each member of `view` whose configured address differs from the
@@ -219,7 +241,7 @@ impl NodeRegistry {
     ///
     /// A configured member is reached at its configured URL, until a view changes its address or
     /// [`verify_aliases`](Self::verify_aliases) finds the URL outdated. Any other member is reached
-    /// at the view's address, with the credentials of the first configured node that has any.
+    /// at the view's address.
     pub(crate) fn members(&self, view: &View) -> Result<Vec<NodeHandle>, ConfigError> {
         self.check_on_data_loss(view.on_data_loss())?;
         self.0.lock().check_key_prefix(view)?;
@@ -369,7 +391,7 @@ fn create_node(config: &Config, node: &NodeConfig) -> Result<Arc<dyn Node>, Conf
         node: node.name.clone(),
         problem,
     };
-    let url = substitute(&node.url, |name| std::env::var(name).ok()).map_err(problem)?;
+    let url = expand_variables(&node.url).map_err(problem)?;
     if url.starts_with("memory://") {
         return Ok(Arc::new(MemoryNode::new(&*node.name)));
     }

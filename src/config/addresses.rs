@@ -1,6 +1,6 @@
 //! Builds a configuration from a list of URLs.
 
-use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, substitute};
+use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, expand_variables};
 
 /// The quote characters that are stripped from a URL.
 const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
@@ -125,7 +125,7 @@ fn take_on_data_loss(url: &str, setting: &mut Option<OnDataLoss>) -> Result<Stri
 
 /// Derives a node's name from its URL: the address without the scheme or credentials.
 fn name(url: &str) -> Result<String, String> {
-    let url = substitute(url, |name| std::env::var(name).ok())?;
+    let url = expand_variables(url)?;
     #[cfg(feature = "redis")]
     let url = if url.starts_with("memory://") {
         url

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use crate::config::{Config, NodeConfig};
 #[cfg(feature = "redis")]
-use crate::config::{node_url::NodeUrl, substitute};
+use crate::config::{expand_variables, node_url::NodeUrl};
 
 impl Config {
     /// Returns the configuration of the node `name`. If the node is not configured, falls back to
@@ -21,8 +21,8 @@ impl Config {
 
     /// Returns a configuration for the node `name` at `address`, ignoring any configured address.
     ///
-    /// Credentials in `address` are kept. Otherwise they come from the entry with this name, or
-    /// else with this address. Any other node uses those of the first configured node that has any.
+    /// Credentials in `address` are kept. Otherwise a configured node uses its own credentials, and
+    /// any other node uses those of the first configured node that has any.
     ///
     /// Environment variables are expanded when credentials are copied. If the source URL refers to
     /// an unset variable, that URL is returned instead of `address`. Connecting then reports the
@@ -33,7 +33,7 @@ impl Config {
         let mut node = NodeConfig::new(name, address);
         node.durable = own.is_some_and(|own| own.durable);
         #[cfg(feature = "redis")]
-        let _ = match own.or_else(|| self.at_address(address)) {
+        let _ = match own {
             Some(own) => copy_credentials(&mut node, own),
             None => self.nodes.iter().any(|by| copy_credentials(&mut node, by)),
         };
@@ -44,13 +44,34 @@ impl Config {
         self.nodes.iter().find(|node| node.name == name)
     }
 
-    /// Returns the entry at `address`. In a list of URLs, entries do not have the cluster's names.
+    /// Returns the entry with the address of `node`, unless one has its name. In a list of URLs,
+    /// entries do not have the cluster's names.
     #[cfg(feature = "redis")]
-    fn at_address(&self, address: &str) -> Option<&NodeConfig> {
-        self.nodes.iter().find(|node| {
-            let url = resolved(&node.url).and_then(|url| NodeUrl::parse(&url));
-            url.is_ok_and(|url| url.to_string() == address)
-        })
+    pub(crate) fn entry_at_address(&self, node: &NodeConfig) -> Option<&NodeConfig> {
+        if self.named(&node.name).is_some() {
+            return None;
+        }
+        let wanted = address_of(node)?;
+        self.nodes
+            .iter()
+            .find(|it| address_of(it).as_ref() == Some(&wanted))
+    }
+
+    /// Returns the settings for reaching `entry` like a member that is listed only by its address,
+    /// which can fall back on inherited credentials.
+    pub(crate) fn with_inherited_credentials(&self, entry: &NodeConfig) -> (Self, NodeConfig) {
+        #[cfg(feature = "redis")]
+        if let Some(address) = address_of(entry) {
+            let mut config = self.clone();
+            for own in config.nodes.iter_mut().filter(|it| it.name == entry.name) {
+                own.name.clone_from(&address);
+            }
+            let node = config
+                .reach_at(&entry.name, &address)
+                .durable(entry.durable);
+            return (config, node);
+        }
+        (self.clone(), entry.clone())
     }
 
     /// Returns a handle for reloading the credentials of `name`, if the configuration came from a
@@ -91,16 +112,18 @@ impl fmt::Display for CredentialsFile {
     }
 }
 
+/// Returns the URL of `node` without credentials.
 #[cfg(feature = "redis")]
-fn resolved(url: &str) -> Result<String, String> {
-    substitute(url, |name| std::env::var(name).ok())
+fn address_of(node: &NodeConfig) -> Option<String> {
+    let url = expand_variables(&node.url).and_then(|url| NodeUrl::parse(&url));
+    Some(url.ok()?.to_string())
 }
 
 /// Copies the credentials of `by` to `node`. Returns true if `by` had any, or if the URL of `node`
 /// already contains credentials.
 #[cfg(feature = "redis")]
 fn copy_credentials(node: &mut NodeConfig, by: &NodeConfig) -> bool {
-    let place = resolved(&node.url).and_then(|url| NodeUrl::parse(&url));
+    let place = expand_variables(&node.url).and_then(|url| NodeUrl::parse(&url));
     if place.as_ref().is_ok_and(|place| place.login.is_some()) {
         return true;
     }
@@ -109,7 +132,7 @@ fn copy_credentials(node: &mut NodeConfig, by: &NodeConfig) -> bool {
     let Ok(mut place) = place else {
         return has_options;
     };
-    let Ok(url) = resolved(&by.url) else {
+    let Ok(url) = expand_variables(&by.url) else {
         node.url.clone_from(&by.url);
         return true;
     };
@@ -147,10 +170,6 @@ mod tests {
             "redis://you:pw@x:6379"
         );
         assert_eq!(url(config.reach_at("d", "redis://me@x")), "redis://me@x");
-        assert_eq!(
-            url(config.reach_at("d", "redis://c:6379")),
-            "redis://you:pw@c:6379"
-        );
         assert!(config.reach_at("b", "redis://x").durable);
         assert!(!config.reach("d", "redis://x").durable);
     }

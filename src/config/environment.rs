@@ -3,6 +3,11 @@
 use std::fmt::Write;
 use std::net::Ipv6Addr;
 
+/// Replaces every `${NAME}` in a node's url by the value of that environment variable.
+pub(crate) fn expand_variables(url: &str) -> Result<String, String> {
+    substitute(url, |name| std::env::var(name).ok())
+}
+
 /// Replaces every `${NAME}` in a node's url by the result of `lookup` for `NAME`.
 ///
 /// A value in the credentials or in a query parameter is percent-encoded, so it may contain any

@@ -213,12 +213,7 @@ async fn fails_over(mut watched: Watched, builder: impl Fn() -> RouterBuilder) {
     let first = router.acquire(&key).await.unwrap();
     let before = first.fence();
     assert_eq!(first.release().await.unwrap(), Released::InTime);
-    wait_until(TEST_TIMEOUT, "the replica has the state", || {
-        let exists = redis::cmd("EXISTS")
-            .arg("ringlock!id")
-            .query(&mut admin(&watched.replica));
-        exists.unwrap()
-    });
+    wait_for_replication(&watched);
     let held = router.acquire(&key).await.unwrap();
     let last = held.fence();
     assert!(last > before);
@@ -651,6 +646,34 @@ async fn a_process_without_enough_file_descriptors_reports_the_failed_check() {
     assert!((9..20).any(warns));
 }
 
+#[cfg(feature = "cli")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sentinel_that_refuses_the_login_during_a_bootstrap_is_reported() {
+    let watched = Watched::start(2);
+    let mut rotate = redis::cmd("ACL");
+    rotate.arg(&["SETUSER", "default", "resetpass", ">rotated"]);
+    rotate.exec(&mut watched.sentinels[1].client()).unwrap();
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_ringlock"))
+        .args([
+            "--nodes",
+            &watched.url(),
+            "exec",
+            "--wait",
+            "2s",
+            "job",
+            "--",
+            "true",
+        ])
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        text.contains("a sentinel does not list the servers"),
+        "{text}"
+    );
+    assert!(!text.contains(SENTINEL_PASSWORD), "{text}");
+}
+
 /// The server reports its role, but runs no script.
 #[cfg(feature = "cli")]
 #[tokio::test(flavor = "multi_thread")]
@@ -697,11 +720,14 @@ async fn an_old_primary_that_reports_no_status_delays_the_bootstrap_and_is_named
 /// Returns the URL of `server` itself.
 fn direct_url(watched: &Watched, server: &RedisServer) -> String {
     // A process without a sentinel URL has no password for the sentinels.
+    remove_sentinel_password(watched);
+    format!("{}?pass={PASSWORD}", server.url())
+}
+
+fn remove_sentinel_password(watched: &Watched) {
     let mut open = redis::cmd("ACL");
     open.arg(&["SETUSER", "default", "nopass"]);
-    open.exec(&mut connect(watched.sentinels[0].port).unwrap())
-        .unwrap();
-    format!("{}?pass={PASSWORD}", server.url())
+    open.exec(&mut watched.sentinels[0].client()).unwrap();
 }
 
 async fn stops_the_old_primary(rivals_url: fn(&Watched) -> String) {
@@ -947,17 +973,37 @@ async fn a_plan_to_move_behind_sentinels_begins_with_their_credentials() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_router_reads_the_sentinel_password_of_a_new_node_from_its_file() {
     let (watched, plain) = (Watched::start(1), RedisServer::start());
+    follows_to_a_new_node(plain.url(), watched.url(), watched.url()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_entry_without_a_sentinel_password_works_with_the_inherited_one_or_none() {
+    for is_open in [false, true] {
+        let (first, new) = (Watched::start(1), Watched::start(1));
+        let entry = new.url().split_once('?').unwrap().0.to_owned();
+        if is_open {
+            remove_sentinel_password(&new);
+        }
+        let url = if is_open { entry.clone() } else { new.url() };
+        follows_to_a_new_node(first.url(), entry, url).await;
+    }
+}
+
+/// Adds a node at `url` to a cluster at `first`. A running router's file gets `entry` for it.
+async fn follows_to_a_new_node(first: String, entry: String, url: String) {
     let file = tempfile::NamedTempFile::new().unwrap();
     let node = |name: &str, url: String| format!("[[node]]\nname = '{name}'\nurl = '{url}'\n");
     let settings = "[router]\ninit = 'now'\nttl = '2s'\nmax_ttl = '2s'\nview_lease = '1s'\n";
-    let text = settings.to_owned() + &node("b", plain.url());
+    let text = settings.to_owned() + &node("b", first);
     std::fs::write(&file, &text).unwrap();
-    let start = || Router::connect(Config::load(file.path()).unwrap());
-    let running = start().await.unwrap();
-    std::fs::write(&file, text + &node("a", watched.url())).unwrap();
-    let operator = start().await.unwrap();
+    let running = Router::connect(Config::load(file.path()).unwrap())
+        .await
+        .unwrap();
+    std::fs::write(&file, text.clone() + &node("a", entry)).unwrap();
+    let config: Config = (text + &node("a", url.clone())).parse().unwrap();
+    let operator = Router::connect(config).await.unwrap();
     let rebalancer = operator.rebalancer();
-    let change = Change::Add(NodeConfig::new("a", watched.url()));
+    let change = Change::Add(NodeConfig::new("a", url));
     let plan = rebalancer.plan([change]).await.unwrap();
     rebalancer.apply(&plan, |_| {}).await.unwrap();
     let guard = granted(&running, &key_of_a(&operator)).await;

@@ -172,7 +172,7 @@ fn human(reported: &ChangeReport) -> String {
             format!("\nnode {name} was removed and has recorded its removal: {advice}")
         } else {
             format!(
-                "\nnode {name} was removed but has not recorded its removal: empty it before any other use ({HOW_TO_EMPTY})"
+                "\nnode {name} was removed but has not recorded its removal: once no configuration lists it, empty it before any other use ({HOW_TO_EMPTY})"
             )
         };
     }

@@ -11,6 +11,7 @@ pub(crate) mod former_primaries;
 pub(crate) mod handshake;
 pub(crate) mod locators;
 mod lock_rights;
+mod login;
 pub(crate) mod sentinel;
 pub(crate) mod server_info;
 pub(crate) mod state_age;

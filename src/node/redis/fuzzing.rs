@@ -338,7 +338,9 @@ pub(crate) fn urls(bytes: &mut Bytes<'_>) {
         let before = text.split(SECRET).next().unwrap_or_default();
         text.contains(SECRET) && before.contains(':')
     };
-    let url = match crate::config::substitute(&text, |name| (name == "PW").then(|| SECRET.into())) {
+    let url = match crate::config::environment::substitute(&text, |name| {
+        (name == "PW").then(|| SECRET.into())
+    }) {
         Ok(url) => url,
         Err(problem) => {
             // The name of a variable is no secret.

@@ -52,6 +52,8 @@ pub struct RedisOptions {
     pub connect_timeout: Duration,
     /// Where to reload credentials from. They take precedence over `username` and `password`.
     pub(crate) later_login: Option<CredentialsFile>,
+    /// The configured entry with the same address, whose credentials are tried too.
+    pub(crate) entry_at_address: Option<NodeConfig>,
     /// The configured setting, which applies until a view is known.
     pub(crate) on_data_loss: OnDataLoss,
 }
@@ -76,6 +78,7 @@ impl Default for RedisOptions {
             password: None,
             connect_timeout: defaults.connect_timeout,
             later_login: None,
+            entry_at_address: None,
             on_data_loss: defaults.on_data_loss,
         }
     }
@@ -94,6 +97,7 @@ impl RedisOptions {
             password: node.password.clone(),
             connect_timeout: config.router.connect_timeout,
             later_login: config.credentials_file(&node.name),
+            entry_at_address: config.entry_at_address(node).cloned(),
             on_data_loss: config.router.on_data_loss,
         }
     }

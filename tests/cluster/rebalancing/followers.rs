@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use ringlock::rebalancer::Phase;
-use ringlock::{Change, Error, Guard, Init, NodeConfig, OnMismatch, Router, RouterBuilder};
+use ringlock::{Change, Config, Error, Guard, Init, NodeConfig, OnMismatch, Router, RouterBuilder};
 
 use crate::rebalancing::{apply, builder, connect, epoch, newcomer};
 use ringlock_test_support::{ARMS, Cluster, RedisServer, ms, name};
@@ -86,6 +86,54 @@ async fn a_password_is_shared() {
             drop(result.unwrap_or_else(|error| panic!("{key}: {error}")));
         }
         assert_eq!(router.route("k").unwrap().successors.len(), 4);
+    }
+}
+
+/// A list of URLs does not have the cluster's names, so its entries are matched by address.
+#[tokio::test]
+async fn a_listed_url_is_reached_with_its_own_password_or_the_shared_one() {
+    for (required, listed) in [
+        ("shared", ""),
+        ("shared", ":old@"),
+        ("own", ":own@"),
+        ("", ""),
+    ] {
+        let servers = ["shared", "shared", required]
+            .map(|password| RedisServer::start_on_tcp(&["--requirepass", password]));
+        let url =
+            |login: &str, index: usize| format!("redis://{login}127.0.0.1:{}", servers[index].1);
+        let builder = Router::builder()
+            .node("a", url(":shared@", 0))
+            .node("b", url(":shared@", 1));
+        let builder = builder.init(Init::Now).configure(|config| {
+            config.router.ttl = crate::rebalancing::MAX_TTL;
+            config.router.max_ttl = crate::rebalancing::MAX_TTL;
+            config.router.view_lease = crate::rebalancing::VIEW_LEASE;
+        });
+        let operator = builder.connect().await.unwrap();
+        let urls = [url(":shared@", 0), url(":shared@", 1), url(listed, 2)];
+        let start = || {
+            let mut config = Config::from_addresses(&urls.join(","), "the list").unwrap();
+            config.router.ttl = crate::rebalancing::MAX_TTL;
+            Router::connect(config)
+        };
+        let running = start().await.unwrap();
+        let joining = NodeConfig::new("c", url(&format!("default:{required}@"), 2));
+        let plan = operator
+            .rebalancer()
+            .plan([Change::Add(joining)])
+            .await
+            .unwrap();
+        operator.rebalancer().apply(&plan, |_| {}).await.unwrap();
+        let mut keys = (0..).map(|key| format!("key-{key}"));
+        let key = keys
+            .find(|key| &*operator.route(key).unwrap().owner == "c")
+            .unwrap();
+        for router in [running, start().await.unwrap()] {
+            let guard = router.acquire(&key).wait(ms(5_000)).await;
+            let guard = guard.unwrap_or_else(|error| panic!("{required:?}, {listed:?}: {error}"));
+            guard.release().await.unwrap();
+        }
     }
 }
 

@@ -8,11 +8,8 @@ use parking_lot::Mutex;
 
 use crate::config::credentials::CredentialsFile;
 use crate::config::node_url::{self, Endpoint, Login, NodeUrl};
-use crate::config::{Password, TlsConfig, substitute};
+use crate::config::{NodeConfig, Password, TlsConfig};
 use crate::node::redis::options::RedisOptions;
-
-/// The URL parameters with the credentials for sentinels.
-const SENTINEL_LOGIN: &str = "sentinel_user and sentinel_password";
 
 /// A server, as a node's URL and options name it.
 pub(crate) struct Address {
@@ -20,9 +17,11 @@ pub(crate) struct Address {
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
     /// Where to reload the credentials from.
-    later_login: Option<CredentialsFile>,
+    pub(super) later_login: Option<CredentialsFile>,
+    /// The configured entry with the same address, whose credentials are tried too.
+    pub(super) entry_at_address: Option<NodeConfig>,
     /// Whether this is one of the node's sentinels, which have their own credentials.
-    is_sentinel: bool,
+    pub(super) is_sentinel: bool,
     pub(crate) database: u64,
     pub(crate) tls: TlsConfig,
     /// The hosts of a Sentinel or Redis Cluster URL. Those servers report IP addresses, while
@@ -30,14 +29,6 @@ pub(crate) struct Address {
     pub(crate) names: Vec<String>,
     /// The URL without credentials.
     shown: String,
-}
-
-/// The login for the next connection.
-pub(crate) struct CurrentLogin {
-    pub(crate) username: Option<String>,
-    pub(crate) password: Option<Password>,
-    /// The source of the credentials, for error messages.
-    pub(crate) source: String,
 }
 
 /// Where to connect to.
@@ -112,63 +103,6 @@ impl Address {
         Ok(Self::from_url(NodeUrl::parse(url)?, options))
     }
 
-    /// The user and the password to log in with now.
-    ///
-    /// # Errors
-    /// Why the file has none that can be used.
-    pub(crate) fn login(&self) -> Result<CurrentLogin, String> {
-        let (username, password) = (self.username.clone(), self.password.clone());
-        let Some(later) = &self.later_login else {
-            let whence = if self.is_sentinel {
-                Some(format!("{SENTINEL_LOGIN} in the url"))
-            } else {
-                password.as_ref().map(Password::describe_source)
-            };
-            return Ok(CurrentLogin {
-                username,
-                password,
-                source: whence.unwrap_or_else(|| {
-                    "the user, which has no password in the configuration".into()
-                }),
-            });
-        };
-        let Some(node) = later.reload() else {
-            return Ok(CurrentLogin {
-                username,
-                password,
-                source: format!(
-                    "whether this user may log in, or configure another user for {later}: the file is reloaded for the next attempt"
-                ),
-            });
-        };
-        let written = substitute(&node.url, |name| std::env::var(name).ok()).and_then(|url| {
-            let options = RedisOptions {
-                username: node.username,
-                password: node.password,
-                ..RedisOptions::default()
-            };
-            Self::from_node(&url, &options)
-        });
-        let written = written.map_err(|problem| format!("{later}: its url {problem}"))?;
-        let (chosen, fields) = if self.is_sentinel {
-            (written.first_sentinel().unwrap_or(self), SENTINEL_LOGIN)
-        } else {
-            (&written, "user and password")
-        };
-        Ok(CurrentLogin {
-            username: chosen.username.clone(),
-            password: chosen.password.clone(),
-            source: format!("{fields} of {later}"),
-        })
-    }
-
-    fn first_sentinel(&self) -> Option<&Self> {
-        match &self.target {
-            ConnectTarget::Service(service) => service.sentinels.all.first(),
-            _ => None,
-        }
-    }
-
     /// Returns the address of the server at `place`, with this node's login and database.
     pub(crate) fn with_target(&self, target: ConnectTarget) -> Self {
         Self {
@@ -177,6 +111,7 @@ impl Address {
             username: self.username.clone(),
             password: self.password.clone(),
             later_login: self.later_login.clone(),
+            entry_at_address: self.entry_at_address.clone(),
             is_sentinel: self.is_sentinel,
             database: self.database,
             tls: self.tls.clone(),
@@ -256,6 +191,7 @@ impl Address {
             username,
             password,
             later_login: options.later_login.clone(),
+            entry_at_address: options.entry_at_address.clone(),
             is_sentinel: false,
             database: url.database,
             tls: options.tls.clone(),
@@ -393,22 +329,5 @@ mod tests {
                 .unwrap()
                 .contains("password_file")
         );
-    }
-
-    #[test]
-    fn a_reloaded_url_without_a_sentinel_password_replaces_the_inherited_one() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let text =
-            "[[node]]\nname = 'a'\nurl = 'redis+sentinel://127.0.0.1/a?sentinel_password=s'\n";
-        std::fs::write(&file, text).unwrap();
-        let config = crate::config::Config::load(file.path()).unwrap();
-        let url = "redis+sentinel://127.0.0.1/b";
-        let node = config.reach_at("b", url);
-        let address =
-            Address::from_node(&node.url, &RedisOptions::from_config(&config, &node)).unwrap();
-        let password = || address.first_sentinel().unwrap().login().unwrap().password;
-        assert!(password().is_some());
-        std::fs::write(&file, format!("{text}[[node]]\nname = 'b'\nurl = '{url}'")).unwrap();
-        assert!(password().is_none());
     }
 }

@@ -143,20 +143,21 @@ impl<'a> Exchange<'a> {
 
     async fn log_in(&mut self) -> Result<(), NodeError> {
         let denied = |problem| NodeError::new(NodeErrorKind::Denied, problem);
-        // Read again for every connection, because it may have changed.
-        let current = self.address.login().map_err(denied)?;
-        let user = current.username.as_deref();
-        let logins = match (&current.password, user) {
-            (Some(password), _) => password.logins(user),
-            // A user without a password is still that user, and never the default user.
-            (None, Some(_)) => Password::written("").logins(user),
-            (None, None) => return self.greet(None).await.map(drop),
-        };
         let mut refusal = None;
-        for login in &logins.map_err(denied)? {
-            refusal = self.greet(Some((login, &current.source))).await?;
-            if refusal.is_none() {
-                break;
+        // Read again for every connection, because they may have changed.
+        for current in self.address.credentials().map_err(denied)? {
+            let user = current.username.as_deref();
+            let logins = match (&current.password, user) {
+                (Some(password), _) => password.logins(user),
+                // A user without a password is still that user, and never the default user.
+                (None, Some(_)) => Password::written("").logins(user),
+                (None, None) => return self.greet(None).await.map(drop),
+            };
+            for login in &logins.map_err(denied)? {
+                match self.greet(Some((login, &current.source))).await? {
+                    Some(error) => refusal = refusal.or(Some(error)),
+                    None => return Ok(()),
+                }
             }
         }
         refusal.map_or(Ok(()), Err)

@@ -115,6 +115,11 @@ impl Service {
     /// progress the old primary is still the service's master, and afterward a replica.
     async fn servers(&self, sentinel: &Address, attempt: &Attempt) -> Option<Vec<ListedServer>> {
         let opened = Exchange::open_at(sentinel, &sentinel.target, attempt).await;
+        if let Err(error) = &opened
+            && error.kind() == NodeErrorKind::Denied
+        {
+            self.report_refusal(&error.to_string());
+        }
         let write = |out: &mut Vec<u8>| {
             for question in [&b"MASTER"[..], b"REPLICAS"] {
                 command(out, &[b"SENTINEL", question, self.name.as_bytes()]);
@@ -123,14 +128,18 @@ impl Service {
         let answers = opened.ok()?.ask(write, 2).await.ok()?;
         let mut values = Replies::new(&answers);
         while let Some(value) = values.next() {
-            // A bootstrap asks at every poll.
-            if let Value::Error(reply) = value
-                && !self.is_refusal_logged.swap(true, Ordering::Relaxed)
-            {
-                events::sentinel_refused(&self.name, &String::from_utf8_lossy(reply));
+            if let Value::Error(reply) = value {
+                self.report_refusal(&String::from_utf8_lossy(reply));
             }
         }
         Some(ListedServer::parse_all(&answers))
+    }
+
+    /// Logs only the first refusal, because a bootstrap asks at every poll.
+    fn report_refusal(&self, reason: &str) {
+        if !self.is_refusal_logged.swap(true, Ordering::Relaxed) {
+            events::sentinel_refused(&self.name, reason);
+        }
     }
 }
 

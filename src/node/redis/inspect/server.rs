@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Inspector, REPLY_TIMEOUT};
 use crate::clock;
-use crate::config::{Config, ConfigError, NodeConfig, Password, substitute};
+use crate::config::{Config, ConfigError, NodeConfig, Password, expand_variables};
 use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
@@ -111,7 +111,7 @@ impl Server {
             node: node.name.clone(),
             problem,
         };
-        let url = substitute(&node.url, |name| std::env::var(name).ok()).map_err(problem)?;
+        let url = expand_variables(&node.url).map_err(problem)?;
         if url.starts_with("memory://") {
             return Ok(None);
         }
