@@ -678,8 +678,16 @@ async fn keep_alive_holds_the_set_past_its_ttl() {
 
 #[tokio::test]
 async fn a_slowly_polled_stream_with_keep_alive_yields_valid_leases() {
-    let cluster = Cluster::start(Arm::Redis, 1);
+    tokio::join!(polls_slowly(Arm::Redis), polls_slowly(Arm::Memory));
+}
+
+async fn polls_slowly(arm: Arm) {
+    let cluster = Cluster::start(arm, 1);
     let router = cluster.router(1).await;
+    if let TestNode::Memory(node) = &cluster.nodes[0] {
+        // No reply arrives before a deadline that has already passed.
+        node.set_delay(ms(5));
+    }
     let many = router
         .acquire_many(["a", "b"])
         .ttl(ms(1_500))

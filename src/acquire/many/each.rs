@@ -36,7 +36,8 @@ const WINDOW_PER_OWNER: usize = 512;
 /// and for all keys [`Error::TooManyKeys`] (more than 16,384). [`Error::Lost`] for
 /// a lease that ended before the caller took it: a lease runs from its grant, and
 /// only [`keep_alive`](Self::keep_alive) extends it until it is taken. Renewal starts when the
-/// stream is next polled; with `keep_alive`, a key whose lease has expired by then is acquired again.
+/// stream is next polled; with `keep_alive`, a key whose lease has expired by then is acquired again,
+/// with a new wait.
 /// After a shutdown, leases that were not taken are released and reported as [`Error::Closed`].
 ///
 /// # Cancel safety
@@ -198,25 +199,21 @@ impl<K> Outcomes<K> {
                 Err(Error::Lost {
                     key,
                     reason: Loss::Expired,
-                }) if self.each.keep_alive.is_some() => {
-                    let owner = self
-                        .each
-                        .leases
-                        .nodes()
-                        .view
-                        .place(&key)
-                        .nodes()
-                        .first()
-                        .copied();
-                    self.groups
-                        .entry(owner)
-                        .or_default()
-                        .open
-                        .push_back((index, key));
-                }
+                }) if self.each.keep_alive.is_some() => self.acquire_again(index, key),
                 result => return Poll::Ready(Some((index, result))),
             }
         }
+    }
+
+    /// Starts a new call for `key`. The wait counts from now, because a request whose deadline has
+    /// passed would time out at once.
+    fn acquire_again(&mut self, index: usize, key: Key) {
+        let placement = self.each.leases.nodes().view.place(&key);
+        let owner = placement.nodes().first().copied();
+        let pace = &self.groups.entry(owner).or_default().pace;
+        let acquire = self.each.one(key, clock::now(), pace).into_future();
+        self.under_way
+            .push(Box::pin(async move { (index, acquire.await) }));
     }
 
     /// Fails if no work may start under `guard`: the router is shutting down, or the lease has ended.
