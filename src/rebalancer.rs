@@ -172,7 +172,7 @@ impl Rebalancer {
             };
             change.apply(&mut to, address)?;
         }
-        evictions::check_change(&view_nodes, &to)?;
+        evictions::check_change(&view_nodes.view, view_nodes.handles(), &to)?;
         let mut plan = Plan::new(view, to)?;
         let mut known = Vec::new();
         for handle in &introduced {
@@ -285,7 +285,7 @@ impl Rebalancer {
             });
         }
         (self.leases.membership.registry()).check_on_data_loss(plan.to.on_data_loss())?;
-        evictions::check_change(&view_nodes, &plan.to)?;
+        evictions::check_change(&view_nodes.view, view_nodes.handles(), &plan.to)?;
         let goal = Goal::Reach {
             from: plan.from.clone(),
             to: plan.to.clone(),

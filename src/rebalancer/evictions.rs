@@ -1,9 +1,10 @@
 //! Rejects operations that are unsafe on a server that can evict locks.
 
-use crate::cluster::nodes::{NodeHandle, ViewNodes};
+use crate::cluster::nodes::NodeHandle;
 use crate::config::OnDataLoss;
 use crate::error::{Error, NodeCause};
 use crate::proto::membership::topology::Topology;
+use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
 /// Fails if one of `servers` can evict. `operation` completes the sentence "it cannot …".
@@ -25,14 +26,16 @@ pub(super) fn refuse_evicting<'a>(
 
 /// Rejects a change from `on_data_loss = "continue"` to `"wait"` while a server can evict. Ongoing
 /// evictions would stop the cluster from serving, and so also from voting to change back.
-pub(super) fn check_change(view_nodes: &ViewNodes, to: &Topology) -> Result<(), Error> {
-    if to.on_data_loss() == OnDataLoss::Continue
-        || view_nodes.view.on_data_loss() == OnDataLoss::Wait
-    {
+pub(super) fn check_change(
+    view: &View,
+    servers: &[NodeHandle],
+    to: &Topology,
+) -> Result<(), Error> {
+    if to.on_data_loss() == OnDataLoss::Continue || view.on_data_loss() == OnDataLoss::Wait {
         return Ok(());
     }
     refuse_evicting(
-        view_nodes.handles(),
+        servers,
         "change to on_data_loss = \"wait\", which a new cluster in an empty database can have",
     )
 }

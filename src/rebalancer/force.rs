@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, plan};
+use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, evictions, plan};
 use crate::clock;
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
 use crate::cluster::fan_out::send_all;
@@ -14,6 +14,7 @@ use crate::cluster::non_members::{NonMembers, refuse_moved_members};
 use crate::cluster::progress::Listener;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
+use crate::config::{ConfigError, check_duration_range};
 use crate::error::Error;
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::foreign_views::ForeignViews;
@@ -69,7 +70,8 @@ pub struct ForceOutlook {
     /// The nodes that are permanently removed.
     pub abandoned: Vec<String>,
     /// How long the remaining nodes grant nothing, from the start of the call: the view's longest
-    /// `max_ttl` plus `view_lease`, plus a margin for clock drift.
+    /// `max_ttl` plus `view_lease`, plus a margin for clock drift. A longer configured time or new
+    /// `max_ttl` counts instead. A longer wait that an interrupted force has recorded is not included.
     pub wait: Duration,
     /// The keys that move between nodes, for each replica count.
     pub moves: Vec<Moves>,
@@ -147,6 +149,7 @@ impl Rebalancer {
     ///
     /// `changes` are applied in the same step, because a smaller cluster may need fewer replicas. A
     /// new default replica count also replaces every override that the remaining nodes cannot place.
+    /// If the configuration has `on_data_loss = "wait"`, the cluster gets that setting regardless.
     ///
     /// # Errors
     /// - [`RebalanceError::VotePossible`] and [`StillAnswering`](RebalanceError::StillAnswering):
@@ -159,11 +162,13 @@ impl Rebalancer {
     /// - [`UnknownNode`](RebalanceError::UnknownNode): a named node is not a member.
     /// - [`Newcomer`](RebalanceError::Newcomer): `changes` adds, replaces or moves a node. Nothing
     ///   was changed; apply that change after the force.
-    /// - [`Cluster`](RebalanceError::Cluster): the remaining nodes do not form a valid cluster.
+    /// - [`Cluster`](RebalanceError::Cluster): the remaining nodes and `changes` do not form a valid
+    ///   cluster.
     ///
     /// # Cancel safety
     /// The future may be dropped at any point, but the remaining nodes then grant nothing until
-    /// `force` is called again, or a process whose file lists exactly those nodes finishes it.
+    /// `force` is called again, or a process whose file lists exactly those nodes finishes it. Such a
+    /// process does not know `changes`: apply them again with a plan, also after `Superseded`.
     pub async fn force(
         &self,
         abandoned: impl IntoIterator<Item = String>,
@@ -283,6 +288,9 @@ impl Rebalancer {
         left.sort_by(|a, b| a.name.cmp(&b.name));
         check_all_replied(&left, &snapshot)?;
         check_all_replied(others.blocking(&outside).filter(is_left), &outside)?;
+        if changes.iter().any(|it| matches!(it, Change::OnDataLoss(_))) {
+            evictions::check_change(&before, &left, &topology)?;
+        }
         let foreign = snapshot.foreign_views(&before, Some(&outside)).await?;
         let statuses = left.iter().filter_map(|it| snapshot.status(&it.name));
         let configured = &membership.options.topology;
@@ -299,19 +307,27 @@ impl Rebalancer {
     }
 }
 
-/// Refuses changes that bring in a server or an address. A force bootstraps only the remaining members.
+/// Refuses times that are out of range, and changes that bring in a server or an address. A force
+/// bootstraps only the remaining members.
 fn supported_changes(
     changes: impl IntoIterator<Item = Change>,
 ) -> Result<Vec<Change>, RebalanceError> {
     let changes: Vec<Change> = changes.into_iter().collect();
-    match changes.iter().find_map(Change::introduces) {
-        Some(node) => Err(RebalanceError::Newcomer {
-            name: node.name,
-            reason: "a force cannot add, replace or move a node: apply that change afterward"
-                .into(),
-        }),
-        None => Ok(changes),
+    for change in &changes {
+        match change {
+            Change::MaxTtl(span) => check_duration_range("router.max_ttl", *span)?,
+            Change::ViewLease(span) => check_duration_range("router.view_lease", *span)?,
+            _ => {}
+        }
+        if let Some(node) = change.introduces() {
+            return Err(RebalanceError::Newcomer {
+                name: node.name,
+                reason: "a force cannot add, replace or move a node: apply that change afterward"
+                    .into(),
+            });
+        }
     }
+    Ok(changes)
 }
 
 /// Returns the goal of continuing the cluster of `before` with the `remaining` topology.
@@ -391,8 +407,8 @@ fn remaining_topology(
     abandoned: &BTreeSet<String>,
     changes: &[Change],
 ) -> Result<Topology, RebalanceError> {
-    let reduce = |topology: &Topology| -> Result<Topology, RebalanceError> {
-        let mut topology = topology.clone();
+    let reduce = |stored: &Topology| -> Result<Topology, RebalanceError> {
+        let mut topology = stored.clone();
         let nodes = &mut topology.nodes;
         nodes.retain(|node| !abandoned.contains(&node.name));
         for change in changes {
@@ -408,6 +424,9 @@ fn remaining_topology(
             }
         }
         // Validate the topology before anything is changed.
+        topology
+            .check_labels(Some(stored))
+            .map_err(ConfigError::from)?;
         let names = topology.nodes.iter().map(|node| node.name.clone());
         let nonces: Nonces = names.map(|name| (name, fresh_nonce())).collect();
         View::stable(1, topology.clone(), &nonces)?;

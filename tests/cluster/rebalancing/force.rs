@@ -295,3 +295,27 @@ async fn changes_with_a_new_address_are_refused_before_anything_stops() {
         }
     }
 }
+
+#[tokio::test]
+async fn changes_that_a_plan_refuses_are_refused_before_anything_stops() {
+    let relabel = |index, host: &str| Change::Relabel {
+        node: name(index),
+        zone: None,
+        host: Some(host.into()),
+    };
+    for arm in ARMS {
+        let cluster = Cluster::start(arm, 4);
+        let router = connect(&cluster, 4, 1).await;
+        cluster.nodes[2..].iter().for_each(|node| node.stop());
+        for (changes, reported) in [
+            (vec![Change::MaxTtl(ms(5))], "max_ttl"),
+            (vec![Change::ViewLease(ms(0))], "view_lease"),
+            (vec![relabel(0, "rack"), relabel(1, "Rack")], "Rack"),
+        ] {
+            let rebalancer = router.rebalancer();
+            let force = rebalancer.force([name(2), name(3)], changes, |_| panic!("it waits"));
+            let error = force.await.unwrap_err().to_string();
+            assert!(error.contains(reported), "{error}");
+        }
+    }
+}
