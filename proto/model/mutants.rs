@@ -61,7 +61,7 @@ use crate::shared::{DOWNGRADE, READ_EXTENDS_OF_THREE, READ_WRITE, READ_WRITE_OF_
 use crate::shared_servers::{
     CONTINUED, CONTINUED_BY_VOTE, CONTINUED_FROM_SNAPSHOT, CONTINUING_FILE, EVICTED,
 };
-use crate::transferred::{HANDED, HANDED_OF_THREE};
+use crate::transferred::{HANDED, HANDED_OF_THREE, RESTORED_VIEWS};
 use crate::world::Explored;
 
 fn is_caught(mutant: Mutant, scenario: Scenario) {
@@ -227,6 +227,7 @@ each_is_caught! { Mutant;
     with_a_lease_adopted_after_its_end: AdoptsFree in HANDED,
     with_a_lease_of_three_adopted_after_its_end: AdoptsFree in HANDED_OF_THREE,
     with_a_lease_given_back_after_its_end: GivesBackFree in HANDED,
+    with_a_restore_that_needs_its_view: RestoreNeedsView in RESTORED_VIEWS,
     with_two_adopters_of_one_lease: SwapsAnyToken in HANDED,
     with_the_fence_of_the_holder_before: FenceKept in HANDED,
     with_a_lease_that_counts_on_its_grace: GraceCounts in GRACE,

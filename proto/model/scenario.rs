@@ -472,6 +472,8 @@ pub(crate) enum Mutant {
     AdoptsFree,
     /// An adoption that failed gives the lease back although its entry is gone.
     GivesBackFree,
+    /// A node restores the previous token only in the view of the failed adoption.
+    RestoreNeedsView,
     /// An adopter takes the place of any holder.
     SwapsAnyToken,
     /// An adopter keeps the previous holder's fence.

@@ -225,6 +225,13 @@ impl Explored {
         let Some(reply) = reply else {
             return;
         };
+        if let Some(token) = message.token()
+            && message.releases(token, address.node)
+            && matches!(reply, Reply::Stale(_))
+            && world.is_entry(address.node, token)
+        {
+            world.record_violation(Claim::NoOrphan, &self.scenario);
+        }
         if !others
             .iter()
             .all(|other| world.is_entry(address.node, other))

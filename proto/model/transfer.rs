@@ -75,13 +75,18 @@ pub(crate) fn undone(scenario: &Scenario, mut undo: Request) -> Request {
     if let (Request::Swap(swap), true) = (&mut undo, scenario.is(Mutant::GivesBackFree)) {
         swap.if_missing = IfMissing::Recreate;
     }
+    if let (Request::Swap(swap), true) = (&mut undo, scenario.is(Mutant::RestoreNeedsView)) {
+        swap.count = 1;
+    }
     undo
 }
 
 /// Applies the scenario's mutant to the reply to a SWAP.
 pub(crate) fn forged(scenario: &Scenario, request: &Request, reply: Reply) -> Reply {
     match (request, reply) {
-        (Request::Swap(_), Reply::Granted { counter }) if scenario.is(Mutant::FenceKept) => {
+        (Request::Swap(swap), Reply::Granted { counter })
+            if !swap.is_restore() && scenario.is(Mutant::FenceKept) =>
+        {
             Reply::Granted {
                 counter: counter - 1,
             }

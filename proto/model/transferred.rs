@@ -74,6 +74,15 @@ pub(crate) const HANDED_VIEWS: Scenario = Scenario {
     ..HANDED
 };
 
+/// A newer view spreads between an adoption and the request that undoes it.
+pub(crate) const RESTORED_VIEWS: Scenario = Scenario {
+    name: "an adoption undone, two views at once",
+    attempts: [1, 2],
+    abandons: true,
+    late: 1,
+    ..HANDED_VIEWS
+};
+
 /// The owner changes between handover and adoption.
 pub(crate) const HANDED_HANDOVER: Scenario = Scenario {
     name: "a lease handed over, owner change",
@@ -106,6 +115,7 @@ each_holds! {
     #[ignore = "minutes: scripts/model.sh"]
     a_lease_of_three_extended_and_handed_over_breaks_no_claim: HANDED_HEALS,
     a_lease_handed_over_under_two_views_breaks_no_claim: HANDED_VIEWS,
+    an_adoption_undone_under_two_views_breaks_no_claim: RESTORED_VIEWS,
     #[ignore = "long: scripts/model.sh"]
     a_lease_handed_over_in_a_change_breaks_no_claim: HANDED_HANDOVER,
 }

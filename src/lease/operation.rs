@@ -16,11 +16,11 @@ use crate::cluster::nodes::ViewNodes;
 use crate::lease::confirmation::Confirmation;
 use crate::lease::ending::LapseTimer;
 use crate::lease::scheduler::Outstanding;
-use crate::lease::state::Lease;
+use crate::lease::state::{Lease, Phase};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::driver::{Action, Driver, EventContext};
 use crate::proto::lease::Token;
-use crate::proto::node::message::{Answer, Request};
+use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::operation::acquire::Attempt;
 use crate::proto::operation::extend::ExtendOutcome;
 use crate::proto::operation::machine::{Event, Machine, Step};
@@ -157,6 +157,12 @@ impl Operation {
     }
 
     fn ask(self: &Arc<Self>, node: NodeIndex, step: Step, request: Request, now: Instant) {
+        // B5: the process may exit after the release, before it could remove a new entry.
+        if step == Step::Heal && matches!(self.lease.state.lock().phase, Phase::Released(_)) {
+            let unsent = NodeError::new(NodeErrorKind::NotReady, "the lease has ended").unsent();
+            let (from, answer) = (node, Err(unsent));
+            return self.feed(now, Event::Answered { from, step, answer });
+        }
         let (at, ttl) = (&self.at, self.lease.ttl);
         let deadline = at.deadline(ttl, now, self.limit);
         let reply_timeout = at.reply_timeout(ttl, now, self.limit);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringlock::{Error, Loss, Router};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT, TestNode, eventually, ms,
+    ARMS, Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT, TestNode, eventually, is_waiting, ms,
 };
 use tokio::time::timeout;
 
@@ -163,6 +163,27 @@ async fn an_adoption_that_fails_gives_the_lease_back() {
         let adopted = adopt().await.unwrap();
         assert!(adopted.fence() > fence, "{arm:?}");
         assert_eq!(noted(&router).await.unwrap().0, "second");
+    }
+}
+
+#[tokio::test]
+async fn a_canceled_adoption_gives_the_lease_back_in_a_later_view() {
+    for arm in ARMS {
+        let cluster = Cluster::start(arm, 3);
+        for node in &cluster.nodes {
+            if let TestNode::Memory(node) = node {
+                node.set_delay(ms(1));
+            }
+        }
+        let router = cluster.router(3).await;
+        let guard = router.acquire(KEY).ttl(TEST_TIMEOUT).await.unwrap();
+        let text = guard.hand_over().unwrap();
+        let mut adoption = router.adopt(&text).note("second").into_future();
+        assert!(is_waiting(&mut adoption).await);
+        router.rebalancer().outdate_plans(|_| {}).await.unwrap();
+        assert_eq!(noted(&router).await.unwrap().0, "second");
+        drop(adoption);
+        assert_eq!(router.adopt(&text).await.unwrap().loss(), None);
     }
 }
 

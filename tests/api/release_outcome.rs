@@ -1,4 +1,4 @@
-//! A release reports a lost lease only if something else has removed the lease's entries.
+//! Releases that coincide with other requests of the same lease.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use ringlock::node::{Node, ReplyTo};
 use ringlock::proto::node::message::{NodeError, NodeErrorKind, Request};
-use ringlock::{Instant, MemoryNode, Released, Router};
+use ringlock::{Instant, Key, MemoryNode, Released, Router};
 use ringlock_test_support::{KEY, TEST_TIMEOUT, eventually, is_waiting, name};
 
 /// An in-memory node that answers an extend just before the release reaches it, as a connection's
@@ -93,4 +93,16 @@ async fn a_retried_release_that_finds_no_entry_is_not_too_late() {
     node.lost_reply.lock().take().unwrap().send(Err(reset));
     eventually(TEST_TIMEOUT, "the retry", || *node.releases.lock() == 2).await;
     assert_eq!(release.await.unwrap(), Released::Unknown);
+}
+
+#[tokio::test]
+async fn a_released_lease_is_not_healed() {
+    let (router, nodes) = cluster(3).await;
+    let guard = router.acquire(KEY).await.unwrap();
+    nodes[2].node.delete(&Key::new(KEY).unwrap());
+    assert!(is_waiting(&mut pin!(guard.extend())).await);
+    assert_eq!(guard.release().await.unwrap(), Released::InTime);
+    assert!(nodes[2].extend.lock().is_none());
+    assert!(nodes[2].node.locked().is_empty());
+    assert!(router.drained().await);
 }

@@ -184,7 +184,7 @@ impl LockTable {
             } => self.if_serving(*view, |table| {
                 table.extend(now, (key, token), *ttl, (*slot, *floor), *if_missing)
             }),
-            Request::Swap(swap) => self.if_serving(swap.view, |table| table.swap(now, swap)),
+            Request::Swap(swap) => self.swap(now, swap),
             // N7: no view check. Deleting the caller's own entry is always safe, and refusing would
             // leave the key locked after a view change.
             Request::Release { key, token } => self.release(now, key, token),

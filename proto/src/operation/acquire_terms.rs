@@ -47,7 +47,7 @@ impl AcquireParams {
             ttl: self.ttl,
             slot: self.placement.slot(),
             floor: 0,
-            count: 1,
+            count: 0,
             if_missing: IfMissing::Report,
         })))
     }

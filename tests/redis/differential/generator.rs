@@ -285,6 +285,13 @@ impl Generator {
         ttl: Ttl,
         slot: FenceCounterId,
     ) -> Request {
+        let (count, if_missing) = self.pick(&[
+            (0, IfMissing::Report),
+            (1, IfMissing::Report),
+            (2, IfMissing::Report),
+            (1, IfMissing::Recreate),
+            (2, IfMissing::Recreate),
+        ]);
         Request::Swap(Box::new(Swap {
             view,
             key,
@@ -293,8 +300,8 @@ impl Generator {
             ttl,
             slot,
             floor: self.floor(),
-            count: self.pick(&[1, 2]),
-            if_missing: self.pick(&[IfMissing::Recreate, IfMissing::Report]),
+            count,
+            if_missing,
         }))
     }
 

@@ -25,3 +25,11 @@ pub struct Swap {
     /// The behavior if the entry is missing.
     pub if_missing: IfMissing,
 }
+
+impl Swap {
+    /// Returns true if the request undoes an adoption (H5): it reserves no fence and creates no
+    /// entry. A node executes it in any view, and leaves the entry's expiry as it is.
+    pub fn is_restore(&self) -> bool {
+        self.count == 0 && self.if_missing == IfMissing::Report
+    }
+}

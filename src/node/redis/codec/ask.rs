@@ -38,7 +38,7 @@ impl<'a> Question<'a> {
             before: None,
         };
         Some(match request {
-            _ if view.is_none() => plain(b"look"),
+            Request::Acquire { .. } | Request::Extend { .. } if view.is_none() => plain(b"look"),
             Request::Acquire {
                 token,
                 ttl,
@@ -76,6 +76,7 @@ impl<'a> Question<'a> {
             },
             Request::Swap(swap) => Self {
                 what: match swap.if_missing {
+                    _ if swap.is_restore() => b"restore",
                     IfMissing::Recreate => b"seize",
                     IfMissing::Report => b"swap",
                 },

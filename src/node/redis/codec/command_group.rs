@@ -61,7 +61,7 @@ pub(crate) enum GroupKind {
     /// RELEASE by readers, as a script.
     ReleaseShared,
     /// Rare requests, which share one script. Without a view, it asks how long readers hold the
-    /// keys of exclusive requests that found no string there (E6).
+    /// keys of exclusive requests that found no string there (E6), or undoes swaps (H5).
     Ask(Option<ViewId>),
     /// RELEASE as a script.
     ReleaseScript,
@@ -102,7 +102,7 @@ impl GroupKind {
                 Self::Ask(Some(*view))
             }
             Request::Release { token, .. } if token.mode().is_shared() => Self::ReleaseShared,
-            Request::Swap(swap) => Self::Ask(Some(swap.view)),
+            Request::Swap(swap) => Self::Ask((!swap.is_restore()).then_some(swap.view)),
             Request::Inspect { view, .. } => Self::Ask(Some(*view)),
             // Plain commands cannot apply a floor.
             Request::Acquire { view, floor: 0, .. }

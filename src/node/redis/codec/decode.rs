@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::key_replies::{
-    acquired, acquired_any, asked, blocked_by_readers, extended, released,
+    acquired, acquired_any, asked, asked_in_any_view, extended, released,
 };
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
@@ -116,7 +116,7 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         GroupKind::AcquireAny(_) => ("ACQUIRE_ANY", scripted(|_, values| acquired_any(values))),
         GroupKind::Extend(_) => ("EXTEND", scripted(|_, values| extended(values))),
         GroupKind::Ask(Some(_)) => ("a request", scripted(asked)),
-        GroupKind::Ask(None) => ("a request about readers", scripted(blocked_by_readers)),
+        GroupKind::Ask(None) => ("a request", scripted(asked_in_any_view)),
         GroupKind::ReleaseScript | GroupKind::ReleaseShared => {
             ("RELEASE", releases(group, replies))
         }

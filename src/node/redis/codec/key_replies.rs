@@ -19,8 +19,16 @@ pub(super) fn asked(request: &Request, values: &mut Replies<'_>) -> Option<Answe
     }
 }
 
+/// Decodes a reply of `ask.lua` to a request without a view.
+pub(super) fn asked_in_any_view(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
+    match request {
+        Request::Swap(_) => swapped(values),
+        _ => blocked_by_readers(request, values),
+    }
+}
+
 /// Decodes how long readers block `request` (E6).
-pub(super) fn blocked_by_readers(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
+fn blocked_by_readers(request: &Request, values: &mut Replies<'_>) -> Option<Answer> {
     match (values.next()?, request) {
         (Value::List(parts), Request::Extend { .. }) => {
             Some(Ok(Reply::Lost(Some(current_holder(values, parts)?))))

@@ -244,7 +244,7 @@ impl Count {
         let (view, slot) = match request {
             Request::Acquire { view, slot, .. } => (*view, *slot),
             Request::AcquireAny(any) => (any.view, any.slot),
-            Request::Swap(swap) => (swap.view, swap.slot),
+            Request::Swap(swap) if !swap.is_restore() => (swap.view, swap.slot),
             _ => return Ok(()),
         };
         if slot != FenceCounterId::SINGLE {

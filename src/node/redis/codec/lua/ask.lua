@@ -8,6 +8,7 @@
 --   write:       the highest count if granted; else a rival
 --   keep, heal:  {'kept' or 'made', count}, {'lost'}, or 'lost' and a rival
 --   swap, seize: the highest count if granted; else {'lost'}, or 'lost' and a rival
+--   restore:     as swap, with a count of 0
 --   inspect:     {} where the key is free; else a rival
 --   release:     1 deleted, 0 nothing there, -1 another holder's
 --   look:        {remaining ttl}
@@ -59,6 +60,13 @@ end
 function ask.seize(key, holder, token, ttl, slot, floor, count, before)
   if holder == false then holder = before end
   return ask.swap(key, holder, token, ttl, slot, floor, count, before)
+end
+
+-- Undoes a swap. It runs in any view, so it must not prolong the entry or change a counter.
+function ask.restore(key, holder, token, _, _, _, _, before)
+  if holder ~= before then return { 'lost', unpack(ask.inspect(key, holder)) } end
+  redis.call('SET', key, token, 'KEEPTTL')
+  return 0
 end
 
 function ask.write(key, holder, token, ttl, slot, floor, count, life)
