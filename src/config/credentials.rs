@@ -3,12 +3,11 @@
 
 #[cfg(feature = "redis")]
 use std::fmt;
-#[cfg(feature = "redis")]
-use std::path::PathBuf;
 
+use crate::config::origin::Origin;
 use crate::config::{Config, NodeConfig};
 #[cfg(feature = "redis")]
-use crate::config::{expand_variables, node_url::NodeUrl};
+use crate::config::{expand_variables, node_url::NodeUrl, origin::LoadedFile};
 
 impl Config {
     /// Returns the configuration of the node `name`. If the node is not configured, falls back to
@@ -44,24 +43,32 @@ impl Config {
         self.nodes.iter().find(|node| node.name == name)
     }
 
-    /// Returns the entry with the address of `node`, unless one has its name. In a list of URLs,
-    /// entries do not have the cluster's names.
+    /// Returns the configuration of a process that has no entry for `node`, by name or by address,
+    /// and that finds none in its file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_entry_for(&self, node: &NodeConfig) -> Self {
+        let mut config = self.clone();
+        config.origin = Origin::default();
+        config.nodes.retain(|it| it.name != node.name);
+        #[cfg(feature = "redis")]
+        config.nodes.retain(|it| !is_same_server(it, node));
+        config
+    }
+
+    /// Returns an entry for the server of `node`, preferably the one with its name. In a list of
+    /// URLs, entries do not have the cluster's names.
     #[cfg(feature = "redis")]
     pub(crate) fn entry_at_address(&self, node: &NodeConfig) -> Option<&NodeConfig> {
-        if self.named(&node.name).is_some() {
-            return None;
-        }
-        let wanted = address_of(node)?;
-        self.nodes
-            .iter()
-            .find(|it| address_of(it).as_ref() == Some(&wanted))
+        let mut entries = self.named(&node.name).into_iter().chain(&self.nodes);
+        entries.find(|it| is_same_server(it, node))
     }
 
     /// Returns the settings for reaching `entry` like a member that is listed only by its address,
     /// which can fall back on inherited credentials.
     pub(crate) fn with_inherited_credentials(&self, entry: &NodeConfig) -> (Self, NodeConfig) {
         #[cfg(feature = "redis")]
-        if let Some(address) = address_of(entry) {
+        if let Some(address) = parsed(entry).map(|url| url.to_string()) {
             let mut config = self.clone();
             for own in config.nodes.iter_mut().filter(|it| it.name == entry.name) {
                 own.name.clone_from(&address);
@@ -74,25 +81,26 @@ impl Config {
         (self.clone(), entry.clone())
     }
 
-    /// Returns a handle for reloading the credentials of `name`, if the configuration came from a
-    /// file that did not list that node.
+    /// Returns a handle for reloading the credentials of `node`, if the configuration came from a file.
     #[cfg(feature = "redis")]
-    pub(crate) fn credentials_file(&self, name: &str) -> Option<CredentialsFile> {
-        let file = self.origin.path().filter(|_| self.named(name).is_none())?;
+    pub(crate) fn credentials_file(&self, node: &NodeConfig) -> Option<CredentialsFile> {
         Some(CredentialsFile {
-            file: file.into(),
-            node: name.into(),
+            file: self.origin.file()?.clone(),
+            node: node.clone(),
+            was_listed: self.named(&node.name).is_some(),
         })
     }
 }
 
-/// The file in which to look up the credentials of a node that joined after the configuration was
-/// loaded, so that running processes need no restart.
+/// The file in which to look up the credentials of a node that has joined, rejoined or moved since
+/// the configuration was loaded, so that running processes need no restart.
 #[cfg(feature = "redis")]
 #[derive(Clone, Debug)]
 pub(crate) struct CredentialsFile {
-    file: PathBuf,
-    node: String,
+    file: LoadedFile,
+    node: NodeConfig,
+    /// Whether the loaded configuration had an entry with the node's name.
+    pub(crate) was_listed: bool,
 }
 
 #[cfg(feature = "redis")]
@@ -100,23 +108,37 @@ impl CredentialsFile {
     /// Reloads the file and returns the node's entry. An unreadable or invalid file gives `None`,
     /// because it may be in the middle of an update.
     pub(crate) fn reload(&self) -> Option<NodeConfig> {
-        let config = self.file.is_file().then(|| Config::load(&self.file));
-        config?.ok()?.named(&self.node).cloned()
+        let path = &self.file.path;
+        if !path.is_file() || self.was_listed && !self.file.has_changed() {
+            return None;
+        }
+        let config = Config::load(path).ok()?;
+        let entry = if self.was_listed {
+            // The name may stand for another server by now.
+            config.entry_at_address(&self.node)
+        } else {
+            config.named(&self.node.name)
+        };
+        entry.cloned()
     }
 }
 
 #[cfg(feature = "redis")]
 impl fmt::Display for CredentialsFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {} in {}", self.node, self.file.display())
+        write!(f, "node {} in {}", self.node.name, self.file.path.display())
     }
 }
 
-/// Returns the URL of `node` without credentials.
 #[cfg(feature = "redis")]
-fn address_of(node: &NodeConfig) -> Option<String> {
-    let url = expand_variables(&node.url).and_then(|url| NodeUrl::parse(&url));
-    Some(url.ok()?.to_string())
+fn parsed(node: &NodeConfig) -> Option<NodeUrl> {
+    NodeUrl::parse(&expand_variables(&node.url).ok()?).ok()
+}
+
+#[cfg(feature = "redis")]
+fn is_same_server(one: &NodeConfig, other: &NodeConfig) -> bool {
+    let urls = parsed(one).zip(parsed(other));
+    urls.is_some_and(|(one, other)| one.is_same_server(&other))
 }
 
 /// Copies the credentials of `by` to `node`. Returns true if `by` had any, or if the URL of `node`
@@ -240,6 +262,26 @@ mod tests {
         let plain = |url: &str| (url.to_owned(), None, None);
         assert_eq!(login("b", "redis://x"), plain("redis://you:pw@x:6379"));
         assert_eq!(login("a", "redis://u:v@x"), plain("redis://u:v@x"));
+    }
+
+    #[test]
+    fn an_entry_is_found_through_any_common_sentinel_or_seed() {
+        let config: Config = "[[node]]\nname = 'a'\nurl = 'redis://a'\n\
+            [[node]]\nname = 'b'\nurl = 'redis+sentinel://:x@h,i/main'\n\
+            [[node]]\nname = 'c'\nurl = 'redis+cluster://:y@h,i?tag=t'\n"
+            .parse()
+            .unwrap();
+        for (address, expected) in [
+            ("redis://a:6379", Some("a")),
+            ("redis://a/1", None),
+            ("redis+sentinel://j,i/main", Some("b")),
+            ("redis+sentinel://j/main", None),
+            ("redis+sentinel://h,i/other", None),
+            ("redis+cluster://i,h?tag=t", Some("c")),
+        ] {
+            let entry = config.entry_at_address(&NodeConfig::new("a", address));
+            assert_eq!(entry.map(|it| &*it.name), expected, "{address}");
+        }
     }
 
     #[test]

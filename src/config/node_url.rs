@@ -205,6 +205,45 @@ impl NodeUrl {
         })
     }
 
+    /// Returns true if both URLs name the same database on the same server. One common sentinel or
+    /// Redis Cluster seed is enough.
+    pub(crate) fn is_same_server(&self, other: &Self) -> bool {
+        use ServerLocation::{Service, Slot};
+        self.database == other.database
+            && match (&self.location, &other.location) {
+                (
+                    Service {
+                        name,
+                        sentinels: own,
+                        is_tls,
+                        ..
+                    },
+                    Service {
+                        name: other_name,
+                        sentinels: others,
+                        is_tls: is_other_tls,
+                        ..
+                    },
+                )
+                | (
+                    Slot {
+                        tag: name,
+                        seeds: own,
+                        is_tls,
+                    },
+                    Slot {
+                        tag: other_name,
+                        seeds: others,
+                        is_tls: is_other_tls,
+                    },
+                ) => {
+                    (name, is_tls) == (other_name, is_other_tls)
+                        && own.iter().any(|it| others.contains(it))
+                }
+                (own, other) => own == other,
+            }
+    }
+
     /// Fills in missing server and Sentinel credentials from `other`. Returns true if any were
     /// copied.
     pub(crate) fn copy_credentials_from(&mut self, other: &Self) -> bool {

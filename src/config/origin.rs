@@ -1,6 +1,7 @@
 //! Remembers the path of a configuration file, for reloading.
 
 use std::path::{Path, PathBuf, absolute};
+use std::time::SystemTime;
 
 /// The file that a configuration was loaded from, if it can be reread. All values compare equal, so
 /// that the path does not affect the equality of configurations.
@@ -10,7 +11,7 @@ pub(crate) struct Origin(
         not(feature = "redis"),
         expect(dead_code, reason = "in-memory nodes have no login")
     )]
-    Option<PathBuf>,
+    Option<LoadedFile>,
 );
 
 impl Origin {
@@ -18,12 +19,15 @@ impl Origin {
     /// absolute, because the working directory may change.
     pub(crate) fn from_path(path: &Path) -> Self {
         let path = path.is_file().then(|| absolute(path).ok());
-        Self(path.flatten())
+        Self(path.flatten().map(|path| LoadedFile {
+            version: version(&path),
+            path,
+        }))
     }
 
     #[cfg(feature = "redis")]
-    pub(crate) fn path(&self) -> Option<&Path> {
-        self.0.as_deref()
+    pub(crate) fn file(&self) -> Option<&LoadedFile> {
+        self.0.as_ref()
     }
 }
 
@@ -34,3 +38,27 @@ impl PartialEq for Origin {
 }
 
 impl Eq for Origin {}
+
+/// A configuration file as it was loaded.
+#[derive(Clone, Debug)]
+#[cfg_attr(
+    not(feature = "redis"),
+    expect(dead_code, reason = "in-memory nodes have no login")
+)]
+pub(crate) struct LoadedFile {
+    pub(crate) path: PathBuf,
+    version: Option<(SystemTime, u64)>,
+}
+
+#[cfg(feature = "redis")]
+impl LoadedFile {
+    pub(crate) fn has_changed(&self) -> bool {
+        version(&self.path) != self.version
+    }
+}
+
+/// Returns the file's modification time and length.
+fn version(path: &Path) -> Option<(SystemTime, u64)> {
+    let metadata = path.metadata().ok()?;
+    Some((metadata.modified().ok()?, metadata.len()))
+}

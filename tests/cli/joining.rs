@@ -1,6 +1,7 @@
 //! Adding a node with a different password: the guide's runbook, and the effect on routers for
 //! which it was not followed.
 
+use ringlock::Config;
 use ringlock_test_support::RedisServer;
 
 use crate::testbed::{Job, Run, Testbed, until};
@@ -131,4 +132,39 @@ fn a_change_that_would_lose_leases_is_rolled_back() {
     ] {
         assert!(said.contains(reported), "{reported}: {said}");
     }
+}
+
+#[test]
+fn a_plan_finds_other_credentials_in_a_url_list_and_behind_a_restricted_user() {
+    let scene = Scene::new("ringlock.toml");
+    let config = Config::load(scene.testbed.file()).unwrap();
+    let members: Vec<&str> = config.nodes.iter().map(|node| &*node.url).collect();
+    let assert_warns = |url: &str| {
+        let nodes = format!("{},{url}", members.join(","));
+        let run = scene
+            .testbed
+            .run(&["plan", "add", "d", "--url", url, "--nodes", &nodes]);
+        assert_eq!(run.code, 0, "{run:?}");
+        assert!(
+            run.stderr
+                .contains("rejects the credentials of the other nodes"),
+            "{run:?}"
+        );
+    };
+    assert_warns(&scene.url);
+    for pattern in ["~app:*", "~ringlock!*"] {
+        set_user(&scene.url, &["own", "on", ">two", "~*", "&*", "+@all"]);
+        set_user(&scene.url, &["default", ">one", "resetkeys", pattern]);
+        assert_warns(&scene.url.replace("//:", "//own:"));
+    }
+    assert_eq!(scene.end(), "");
+}
+
+fn set_user(url: &str, rules: &[&str]) {
+    let mut admin = redis::Client::open(url).unwrap().get_connection().unwrap();
+    redis::cmd("ACL")
+        .arg("SETUSER")
+        .arg(rules)
+        .exec(&mut admin)
+        .unwrap();
 }

@@ -38,7 +38,7 @@ pub struct ChangeOrder {
     pub before: Vec<String>,
     /// Whether running processes must restart with those edits: they would refuse the new view.
     pub needs_restart: bool,
-    /// The nodes that move to a Sentinel address. A running process cannot get credentials for it.
+    /// The nodes that move to a Sentinel address. A running process may lack credentials for it.
     pub moving_to_sentinels: Vec<String>,
     /// The topology that the files describe when the plan is applied.
     pub interim: Topology,

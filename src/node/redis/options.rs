@@ -50,7 +50,7 @@ pub struct RedisOptions {
     /// The timeout for connecting, including DNS lookup, TLS, login and handshake. One attempt gets
     /// 90 % of it, and at least two seconds.
     pub connect_timeout: Duration,
-    /// Where to reload credentials from. They take precedence over `username` and `password`.
+    /// Where to reload credentials from.
     pub(crate) later_login: Option<CredentialsFile>,
     /// The configured entry with the same address, whose credentials are tried too.
     pub(crate) entry_at_address: Option<NodeConfig>,
@@ -96,8 +96,11 @@ impl RedisOptions {
             username: node.username.clone(),
             password: node.password.clone(),
             connect_timeout: config.router.connect_timeout,
-            later_login: config.credentials_file(&node.name),
-            entry_at_address: config.entry_at_address(node).cloned(),
+            later_login: config.credentials_file(node),
+            entry_at_address: config
+                .entry_at_address(node)
+                .filter(|it| it.name != node.name)
+                .cloned(),
             on_data_loss: config.router.on_data_loss,
         }
     }

@@ -137,6 +137,38 @@ async fn a_listed_url_is_reached_with_its_own_password_or_the_shared_one() {
     }
 }
 
+#[tokio::test]
+async fn a_corrected_password_of_a_configured_node_is_read_from_the_file() {
+    let (first, (_second, port)) = (
+        RedisServer::start(),
+        RedisServer::start_on_tcp(&["--requirepass", "new"]),
+    );
+    let url = |password: &str| format!("redis://:{password}@127.0.0.1:{port}");
+    let node = |name: &str, url: String| format!("[[node]]\nname = '{name}'\nurl = '{url}'\n");
+    let settings = "[router]\ninit = 'now'\nttl = '1s'\nmax_ttl = '1s'\nview_lease = '1s'\n";
+    let text = settings.to_owned() + &node("a", first.url());
+    let operator = Router::connect(text.parse::<Config>().unwrap())
+        .await
+        .unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text.clone() + &node("b", url("outdated"))).unwrap();
+    let config = Config::load(file.path()).unwrap();
+    std::fs::write(&file, text + &node("b", url("new"))).unwrap();
+    let running = Router::connect(config).await.unwrap();
+    let rebalancer = operator.rebalancer();
+    let plan = rebalancer
+        .plan([Change::Add(NodeConfig::new("b", url("new")))])
+        .await
+        .unwrap();
+    rebalancer.apply(&plan, |_| {}).await.unwrap();
+    let mut keys = (0..).map(|key| format!("key-{key}"));
+    let key = keys
+        .find(|key| &*operator.route(key).unwrap().owner == "b")
+        .unwrap();
+    let guard = running.acquire(&key).wait(ms(5_000)).await.unwrap();
+    assert_eq!(guard.fence().epoch(), operator.view().id().epoch);
+}
+
 /// A router that relies on its view for long, and so does not check it by
 /// itself.
 async fn rarely_polling(cluster: &Cluster, replicas: usize) -> Router {

@@ -1,7 +1,8 @@
 //! Chooses the credentials for a new connection.
 //!
 //! A node that the configuration did not name inherits the credentials of another node. Its own may
-//! be in the file by now, or in an entry with the same address.
+//! be in the file by now, or in an entry with the same address. A configured node keeps its
+//! credentials for as long as the server accepts them.
 
 use crate::config::{NodeConfig, Password, expand_variables};
 use crate::node::redis::connection::address::{Address, ConnectTarget};
@@ -25,38 +26,40 @@ impl Address {
     /// # Errors
     /// The node's entry in the configuration is invalid.
     pub(super) fn credentials(&self) -> Result<Vec<Credentials>, String> {
-        let reloaded = self
-            .later_login
-            .as_ref()
-            .and_then(|file| Some((file.reload()?, file)));
-        let own = match (reloaded, &self.entry_at_address) {
-            (Some((entry, file)), _) => {
-                let own = self.credentials_of(&entry, &file.to_string())?;
-                // Nodes often share their sentinels, so an entry may rely on the inherited login.
-                if !self.is_sentinel || own.password.is_some() {
-                    return Ok(vec![own]);
-                }
-                own
+        let mut reloaded = None;
+        if let Some(file) = &self.later_login
+            && let Some(entry) = file.reload()
+        {
+            let own = self.credentials_of(&entry, &file.to_string());
+            // The entry of a new node replaces its inherited login. But nodes often share their
+            // sentinels, so it may rely on the inherited login for those.
+            let inherits = self.is_sentinel && own.as_ref().is_ok_and(|it| it.password.is_none());
+            if !file.was_listed && !inherits {
+                return Ok(vec![own?]);
             }
-            (None, Some(entry)) => self.credentials_of(entry, &format!("node {}", entry.name))?,
-            (None, None) => return Ok(vec![self.initial_credentials()]),
-        };
-        let is_same = (&self.username, &self.password) == (&own.username, &own.password);
-        let inherited = (self.password.is_some() && !is_same).then(|| self.initial_credentials());
-        let mut all: Vec<_> = std::iter::once(own).chain(inherited).collect();
+            reloaded = own.ok();
+        }
+        let listed = self.entry_at_address.as_ref();
+        let listed = listed
+            .map(|entry| self.credentials_of(entry, &format!("node {}", entry.name)))
+            .transpose()?;
+        let initial =
+            (self.password.is_some() || listed.is_none()).then(|| self.initial_credentials());
+        let mut all: Vec<_> = [listed, initial, reloaded].into_iter().flatten().collect();
         all.sort_by_key(|it| it.password.is_none());
+        all.dedup_by_key(|it| (it.username.clone(), it.password.clone()));
         Ok(all)
     }
 
     /// Returns the credentials that the address was created with.
     fn initial_credentials(&self) -> Credentials {
         let source = match (&self.later_login, &self.password) {
-            (Some(file), _) => format!(
+            (Some(file), _) if !file.was_listed => format!(
                 "whether this user may log in, or configure another user for {file}: the file is reloaded for the next attempt"
             ),
-            (None, _) if self.is_sentinel => format!("{SENTINEL_LOGIN} in the url"),
-            (None, Some(password)) => password.describe_source(),
-            (None, None) => "the user, which has no password in the configuration".into(),
+            _ if self.is_sentinel => format!("{SENTINEL_LOGIN} in the url"),
+            (_, Some(password)) => password.describe_source(),
+            (_, None) => "the user, which has no password in the configuration".into(),
         };
         self.with_source(source)
     }

@@ -13,7 +13,7 @@ fn in_files(edits: &[String]) -> Option<String> {
 /// Returns the steps that precede `apply`.
 pub(super) fn preparations(order: &ChangeOrder) -> impl Iterator<Item = String> {
     let credentials = order.moving_to_sentinels.iter().map(|name| {
-        format!("if the sentinels of node {name} need credentials that its old url lacks: put the new url, with sentinel_password and any sentinel_user, in every configuration file now, keep them in the later steps, and restart every process; one that is not restarted loses its leases")
+        format!("if the sentinels of node {name} need credentials that its old url lacks: put the new url, with sentinel_password and any sentinel_user, in every configuration file now, keep them in the later steps, and restart every process; one that is not restarted may lose its leases")
     });
     in_files(&order.before)
         .into_iter()

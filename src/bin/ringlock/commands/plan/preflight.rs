@@ -7,7 +7,7 @@ use ringlock::node::redis::inspect::Server;
 use ringlock::proto::membership::identity::names_redis_cluster;
 use ringlock::proto::membership::topology::{Topology, TopologyError};
 use ringlock::proto::membership::view::View;
-use ringlock::{Config, Key, NodeConfig, NodeErrorKind, Plan};
+use ringlock::{Config, Key, NodeConfig, NodeError, NodeErrorKind, Plan};
 
 use crate::checklist::Report;
 use crate::cluster::{Cluster, ClusterSnapshot, ServerReport};
@@ -82,35 +82,41 @@ pub(super) async fn logins(
         let Some(server) = Server::from_config(config, node)? else {
             continue;
         };
-        let is_configured = config.nodes.iter().any(|own| own.name == name);
-        let mut others = config.clone();
-        others.nodes.retain(|own| own.name != name);
-        let as_others = others.reach_at(name, &server.address());
-        let as_others = Server::from_config(config, &as_others)?;
+        let others = config.without_entry_for(node);
+        let is_configured = others.nodes.len() < config.nodes.len();
+        let as_others = Server::from_config(&others, &others.reach_at(name, &server.address()))?;
         let (false, Some(as_others)) = (view.index_of(name).is_some(), as_others) else {
             continue;
         };
-        // Without a password the connection succeeds, and the server rejects only the first
-        // command.
-        let refusal = match as_others.open().await {
-            Ok(mut inspector) => inspector.facts().await.err(),
-            Err(error) => Some(error),
+        let is_enough = match may_lock_any_key(&as_others).await {
+            // The users may be limited to the application's keys.
+            Ok(may_lock) => may_lock || !matches!(may_lock_any_key(&server).await, Ok(true)),
+            Err(error) => error.kind() != NodeErrorKind::Denied,
         };
-        let Some(_) = refusal.filter(|error| error.kind() == NodeErrorKind::Denied) else {
+        if is_enough {
             report.ok("login", Some(name), "same credentials as the other nodes");
             continue;
-        };
+        }
         other_logins.push(name.to_owned());
-        let detail = "the server rejects the credentials of the other nodes";
+        let detail =
+            "the server rejects the credentials of the other nodes, or does not let that user lock";
         if is_configured {
-            let remedy = "before `ringlock apply`, add the node to the configuration file of every router; routers reload the file automatically, and those without a file need a restart";
+            let remedy = "before `ringlock apply`, add the node to the configuration file of every router; routers reload the file automatically, and those without a file need a restart with the new url in their list";
             report.warn("login", Some(name), detail, remedy);
         } else {
-            let remedy = "first add the node with its credentials to the configuration file of every router: routers reload the file automatically";
+            let remedy = "first add the node with its credentials to the configuration file of every router, which reloads it automatically; add the url to every list of urls, and restart those processes";
             report.fail("login", Some(name), detail, remedy);
         }
     }
     Ok(other_logins)
+}
+
+/// Logs in, tries the writes to ringlock's own state, and returns whether any lock key is allowed.
+async fn may_lock_any_key(server: &Server) -> Result<bool, NodeError> {
+    let mut inspector = server.open().await?;
+    inspector.facts().await?;
+    inspector.try_writes().await?;
+    Ok(inspector.lock_denial().await?.is_none())
 }
 
 /// Gives each Redis Cluster hash tag the host label of the members on the same primary. A
