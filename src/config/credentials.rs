@@ -56,12 +56,14 @@ impl Config {
         config
     }
 
-    /// Returns an entry for the server of `node`, preferably the one with its name. In a list of
-    /// URLs, entries do not have the cluster's names.
+    /// Returns the entries for the server of `node`. In a list of URLs, entries do not have the
+    /// cluster's names.
     #[cfg(feature = "redis")]
-    pub(crate) fn entry_at_address(&self, node: &NodeConfig) -> Option<&NodeConfig> {
-        let mut entries = self.named(&node.name).into_iter().chain(&self.nodes);
-        entries.find(|it| is_same_server(it, node))
+    pub(crate) fn entries_at_address(
+        &self,
+        node: &NodeConfig,
+    ) -> impl Iterator<Item = &NodeConfig> {
+        self.nodes.iter().filter(|it| is_same_server(it, node))
     }
 
     /// Returns the settings for reaching `entry` like a member that is listed only by its address,
@@ -115,7 +117,7 @@ impl CredentialsFile {
         let config = Config::load(path).ok()?;
         let entry = if self.was_listed {
             // The name may stand for another server by now.
-            config.entry_at_address(&self.node)
+            config.entries_at_address(&self.node).next()
         } else {
             config.named(&self.node.name)
         };
@@ -279,7 +281,9 @@ mod tests {
             ("redis+sentinel://h,i/other", None),
             ("redis+cluster://i,h?tag=t", Some("c")),
         ] {
-            let entry = config.entry_at_address(&NodeConfig::new("a", address));
+            let entry = config
+                .entries_at_address(&NodeConfig::new("a", address))
+                .next();
             assert_eq!(entry.map(|it| &*it.name), expected, "{address}");
         }
     }

@@ -98,8 +98,8 @@ impl RedisOptions {
             connect_timeout: config.router.connect_timeout,
             later_login: config.credentials_file(node),
             entry_at_address: config
-                .entry_at_address(node)
-                .filter(|it| it.name != node.name)
+                .entries_at_address(node)
+                .find(|it| it.name != node.name)
                 .cloned(),
             on_data_loss: config.router.on_data_loss,
         }

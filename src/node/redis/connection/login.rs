@@ -43,8 +43,7 @@ impl Address {
         let listed = listed
             .map(|entry| self.credentials_of(entry, &format!("node {}", entry.name)))
             .transpose()?;
-        let initial =
-            (self.password.is_some() || listed.is_none()).then(|| self.initial_credentials());
+        let initial = Some(self.initial_credentials());
         let mut all: Vec<_> = [listed, initial, reloaded].into_iter().flatten().collect();
         all.sort_by_key(|it| it.password.is_none());
         all.dedup_by_key(|it| (it.username.clone(), it.password.clone()));
