@@ -59,10 +59,8 @@ impl Config {
     /// Returns the entries for the server of `node`. In a list of URLs, entries do not have the
     /// cluster's names.
     #[cfg(feature = "redis")]
-    pub(crate) fn entries_at_address(
-        &self,
-        node: &NodeConfig,
-    ) -> impl Iterator<Item = &NodeConfig> {
+    #[doc(hidden)]
+    pub fn entries_at_address(&self, node: &NodeConfig) -> impl Iterator<Item = &NodeConfig> {
         self.nodes.iter().filter(|it| is_same_server(it, node))
     }
 

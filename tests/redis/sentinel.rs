@@ -674,6 +674,27 @@ async fn a_sentinel_that_refuses_the_login_during_a_bootstrap_is_reported() {
     assert!(!text.contains(SENTINEL_PASSWORD), "{text}");
 }
 
+#[cfg(feature = "cli")]
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_node_is_readmitted_through_a_url_with_the_sentinels_in_another_order() {
+    let (mut watched, [b, c]) = (Watched::start(2), [(); 2].map(|()| RedisServer::start()));
+    let builder = builder()
+        .node("a", watched.url())
+        .node("b", b.url())
+        .node("c", c.url());
+    drop(builder.connect().await.unwrap());
+    redis::cmd("FLUSHALL")
+        .exec(&mut admin(&watched.primary))
+        .unwrap();
+    watched.sentinels.reverse();
+    let nodes = [b.url(), c.url(), watched.url()].join(",");
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_ringlock"))
+        .args(["--nodes", &nodes, "readmit", "--wait"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
 /// The server reports its role, but runs no script.
 #[cfg(feature = "cli")]
 #[tokio::test(flavor = "multi_thread")]

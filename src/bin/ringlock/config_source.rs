@@ -313,9 +313,12 @@ fn config_from_view(
             let own = own.and_then(|report| report.seen.as_ref().ok()?.status.nonce.as_ref());
             seed.server.address() == member.address || (own.is_some() && own == nonce)
         };
-        // As in a router, a URL that gives the member's name is otherwise an alias (C11).
+        // As in a router, a URL that gives the member's name is otherwise an alias (C11). So is
+        // one that lists the member's sentinels or seeds differently.
+        let in_view = NodeConfig::new(&member.name, &member.address);
         let is_alias = |(node, seed): &(&NodeConfig, &Node)| {
-            node.name == member.name && member_at(view, &seed.server.address()).is_none()
+            (node.name == member.name || config.entries_at_address(&in_view).any(|it| it == *node))
+                && member_at(view, &seed.server.address()).is_none()
         };
         let found = others.iter().position(is_member);
         let mut node = match found.or_else(|| others.iter().position(is_alias)) {
