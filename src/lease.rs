@@ -15,6 +15,7 @@ pub(crate) mod owner_attempt;
 pub(crate) mod readers;
 pub(crate) mod release;
 pub(crate) mod renewal;
+mod restores;
 pub(crate) mod retained;
 pub(crate) mod scheduler;
 pub(crate) mod scoped;

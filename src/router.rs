@@ -351,17 +351,20 @@ impl Router {
     /// adopted lease gets a higher fencing token.
     ///
     /// Returns the same builder as [`try_acquire`](Self::try_acquire). The lease uses that
-    /// builder's settings, and inherits none from the previous holder.
+    /// builder's settings, and inherits none from the previous holder. Like an extend, an adoption
+    /// never shortens the lock on the servers.
     ///
     /// If several callers adopt the same lease, at most one succeeds. Of two callers exactly one
-    /// succeeds, provided that all nodes respond. The call makes a single attempt by default. With
+    /// succeeds, provided that all nodes respond and no membership change is in progress. The call
+    /// makes a single attempt by default. With
     /// [`wait`](Acquire::wait), it retries while too few nodes respond.
     ///
     /// # Errors
     /// - [`Error::Lost`]: another client holds the key, or the lease ended before it was adopted.
     /// - [`Error::HandedOver`]: `text` is not a serialized lease.
     /// - The other errors of [`try_acquire`](Self::try_acquire). After [`Error::NoQuorum`], `text`
-    ///   can be used again until the lease expires.
+    ///   can be used again until the lease expires. Use the same router: another may get
+    ///   [`Error::Lost`] until this one has reached the nodes and undone its attempt.
     pub fn adopt(&self, text: &str) -> Acquire {
         Acquire::adopt(Arc::clone(&self.leases), text)
     }

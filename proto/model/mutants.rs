@@ -227,6 +227,7 @@ each_is_caught! { Mutant;
     with_a_lease_adopted_after_its_end: AdoptsFree in HANDED,
     with_a_lease_of_three_adopted_after_its_end: AdoptsFree in HANDED_OF_THREE,
     with_a_lease_given_back_after_its_end: GivesBackFree in HANDED,
+    with_an_adoption_that_extends_nothing: NoWriteBack in HANDED,
     with_a_restore_that_needs_its_view: RestoreNeedsView in RESTORED_VIEWS,
     with_two_adopters_of_one_lease: SwapsAnyToken in HANDED,
     with_the_fence_of_the_holder_before: FenceKept in HANDED,

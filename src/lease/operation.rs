@@ -62,6 +62,10 @@ impl Operation {
     ) -> OperationFuture {
         let mut params = lease.params();
         params.previous_token = instead_of.cloned();
+        if instead_of.is_some() {
+            let deadline = lease.view_nodes.deadline(lease.ttl, params.t0, limit);
+            lease.context.restores.resend(&lease.key, deadline);
+        }
         let attempt = Running::Attempt(Attempt::new(params));
         Self::start(attempt, lease, Arc::clone(&lease.view_nodes), limit)
     }

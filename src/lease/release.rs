@@ -10,6 +10,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
+use crate::lease::restores::Restore;
 use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::{Lease, Phase, ReleaseProgress};
 use crate::node::{ReplyTo, Sink};
@@ -146,6 +147,7 @@ struct PendingRelease {
     at: Arc<ViewNodes>,
     node: NodeIndex,
     owed: Mutex<ReleaseRetry>,
+    restore: Option<Arc<Restore>>,
 }
 
 impl PendingRelease {
@@ -157,7 +159,15 @@ impl PendingRelease {
     ) -> Arc<Self> {
         let pending = &lease.context.pending_releases;
         pending.fetch_add(1, Ordering::Relaxed);
+        let restore = undo.clone().map(|request| {
+            let at = Arc::clone(at);
+            lease
+                .context
+                .restores
+                .add(&lease.key, Restore { at, node, request })
+        });
         Arc::new(Self {
+            restore,
             owed_to,
             lease: Arc::clone(lease),
             at: Arc::clone(at),
@@ -238,5 +248,8 @@ impl Drop for PendingRelease {
     fn drop(&mut self) {
         let pending = &self.lease.context.pending_releases;
         pending.fetch_sub(1, Ordering::Relaxed);
+        if let Some(restore) = &self.restore {
+            self.lease.context.restores.remove(&self.lease.key, restore);
+        }
     }
 }

@@ -188,6 +188,41 @@ async fn a_canceled_adoption_gives_the_lease_back_in_a_later_view() {
 }
 
 #[tokio::test]
+async fn only_a_successful_adoption_changes_the_expiry() {
+    for arm in ARMS {
+        let cluster = Cluster::start(arm, 3);
+        let router = cluster.router(3).await;
+        let text = router
+            .acquire(KEY)
+            .ttl(ms(20_000))
+            .await
+            .unwrap()
+            .hand_over()
+            .unwrap();
+        let remaining = async || {
+            router
+                .inspect(KEY)
+                .await
+                .unwrap()
+                .unwrap()
+                .remaining
+                .unwrap()
+        };
+        for ttl in [ms(1_000), ms(30_000)] {
+            cluster.nodes[..2].iter().for_each(TestNode::stop);
+            let failed = router.adopt(&text).ttl(ttl).await.unwrap_err();
+            assert!(matches!(failed, Error::NoQuorum { .. }), "{failed}");
+            cluster.nodes[..2].iter().for_each(TestNode::start);
+            assert!(router.drained().await);
+            let left = remaining().await;
+            assert!(ms(2_000) < left && left < ms(23_000), "{arm:?}: {left:?}");
+        }
+        let _adopted = router.adopt(&text).ttl(ms(30_000)).await.unwrap();
+        assert!(remaining().await > ms(23_000), "{arm:?}");
+    }
+}
+
+#[tokio::test]
 async fn an_invalid_serialized_lease_is_refused() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;

@@ -1,4 +1,4 @@
-//! Releases that coincide with other requests of the same lease.
+//! Releases and restores that coincide with other requests of the same lease.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use ringlock::node::{Node, ReplyTo};
 use ringlock::proto::node::message::{NodeError, NodeErrorKind, Request};
-use ringlock::{Instant, Key, MemoryNode, Released, Router};
+use ringlock::{Error, Instant, Key, MemoryNode, Released, Router};
 use ringlock_test_support::{KEY, TEST_TIMEOUT, eventually, is_waiting, name};
 
 /// An in-memory node that answers an extend just before the release reaches it, as a connection's
@@ -20,6 +20,8 @@ struct RacingNode {
     loses_reply: AtomicBool,
     lost_reply: Mutex<Option<ReplyTo>>,
     releases: Mutex<usize>,
+    /// Whether the connection breaks after a swap is executed, so that its restore is not.
+    breaks_in_swap: AtomicBool,
 }
 
 impl Node for RacingNode {
@@ -38,6 +40,12 @@ impl Node for RacingNode {
                 self.node.submit(request, deadline, reply);
                 *self.releases.lock() += 1;
             }
+            Request::Swap(ref swap) if self.breaks_in_swap.load(Ordering::Relaxed) => {
+                if !swap.is_restore() {
+                    self.node.submit(request, deadline, ReplyTo::nobody());
+                }
+                reply.send(Err(reset()));
+            }
             _ => self.node.submit(request, deadline, reply),
         }
     }
@@ -53,6 +61,10 @@ impl Node for RacingNode {
     fn close(&self) {}
 }
 
+fn reset() -> NodeError {
+    NodeError::new(NodeErrorKind::Unreachable, "connection reset")
+}
+
 async fn cluster(replicas: usize) -> (Router, Vec<Arc<RacingNode>>) {
     let (mut builder, mut nodes) = (Router::builder().replicas(replicas), Vec::new());
     for index in 0..replicas {
@@ -62,6 +74,7 @@ async fn cluster(replicas: usize) -> (Router, Vec<Arc<RacingNode>>) {
             loses_reply: AtomicBool::new(false),
             lost_reply: Mutex::default(),
             releases: Mutex::default(),
+            breaks_in_swap: AtomicBool::new(false),
         });
         builder = builder.custom_node(name(index), Arc::clone(&node) as Arc<dyn Node>);
         nodes.push(node);
@@ -89,8 +102,7 @@ async fn a_retried_release_that_finds_no_entry_is_not_too_late() {
     node.loses_reply.store(true, Ordering::Relaxed);
     let mut release = pin!(guard.release());
     assert!(is_waiting(&mut release).await);
-    let reset = NodeError::new(NodeErrorKind::Unreachable, "connection reset");
-    node.lost_reply.lock().take().unwrap().send(Err(reset));
+    node.lost_reply.lock().take().unwrap().send(Err(reset()));
     eventually(TEST_TIMEOUT, "the retry", || *node.releases.lock() == 2).await;
     assert_eq!(release.await.unwrap(), Released::Unknown);
 }
@@ -105,4 +117,19 @@ async fn a_released_lease_is_not_healed() {
     assert!(nodes[2].extend.lock().is_none());
     assert!(nodes[2].node.locked().is_empty());
     assert!(router.drained().await);
+}
+
+#[tokio::test]
+async fn a_repeated_adoption_does_not_overtake_the_restore_of_a_failed_one() {
+    let (router, nodes) = cluster(1).await;
+    let text = router.acquire(KEY).await.unwrap().hand_over().unwrap();
+    nodes[0].breaks_in_swap.store(true, Ordering::Relaxed);
+    let failed = router.adopt(&text).await.unwrap_err();
+    assert!(matches!(failed, Error::NoQuorum { .. }), "{failed}");
+    nodes[0].breaks_in_swap.store(false, Ordering::Relaxed);
+    let mut adoption = router.adopt(&text).into_future();
+    assert!(is_waiting(&mut adoption).await);
+    let (write_back, deadline, reply) = nodes[0].extend.lock().take().unwrap();
+    nodes[0].node.submit(write_back, deadline, reply);
+    assert_eq!(adoption.await.unwrap().loss(), None);
 }

@@ -796,7 +796,7 @@ mod tests {
                 assert!(matches!(lost, Reply::Lost(Some(_))), "{lost:?}");
             }
         }
-        assert_eq!(held(&table, 1), [(token(4), at(TTL + 1))]);
+        assert_eq!(held(&table, 1), [(token(4), at(TTL))]);
         let counters: Vec<_> = table.counters().collect();
         assert_eq!(counters, [(FenceCounterId::SINGLE, 4)]);
     }

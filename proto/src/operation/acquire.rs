@@ -24,7 +24,7 @@
 use smallvec::{SmallVec, smallvec};
 
 use crate::lease::{COUNTER_LIMIT, Fence, FenceBlock};
-use crate::node::message::{Answer, IfMissing, Reply, Request, Swap};
+use crate::node::message::{Answer, IfMissing, Reply, Request};
 pub use crate::operation::acquire_terms::{
     AcquireParams, Denied, DenyReason, Grant, created_no_entry,
 };
@@ -274,7 +274,8 @@ impl Attempt {
 
     #[inline]
     fn voters_at(&self, counter: u64) -> VoterSet {
-        let granted_at = |&voter: &Voter| self.counters[voter.get()] == counter;
+        let granted_at =
+            |&voter: &Voter| !self.params.is_adoption() && self.counters[voter.get()] == counter;
         let raised = match self.write_back {
             Some(write_back) if write_back.to == counter => write_back.raised,
             _ => VoterSet::NONE,
@@ -292,14 +293,17 @@ impl Attempt {
     /// first value to reach a quorum wins.
     fn write_back(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
-        let highest = self.highest_counter();
+        let (highest, is_adoption) = (self.highest_counter(), self.params.is_adoption());
         let write_back = self.write_back.get_or_insert(WriteBack {
             to: highest,
             asked: VoterSet::NONE,
             raised: VoterSet::NONE,
             denied: VoterSet::NONE,
         });
-        let is_low = |&voter: &Voter| self.counters[voter.get()] < write_back.to;
+        let is_low = |&voter: &Voter| {
+            let counter = self.counters[voter.get()];
+            counter < write_back.to || is_adoption && counter == write_back.to
+        };
         let is_high = |&voter: &Voter| self.counters[voter.get()] > write_back.to;
         let low = self
             .granted
@@ -324,20 +328,6 @@ impl Attempt {
         Effects {
             send,
             ..Effects::default()
-        }
-    }
-
-    /// Returns how a SWAP treats a missing entry when a handed-over lease is adopted (H2).
-    ///
-    /// The old group must prove that the lease is still held, so it reports a missing entry. The
-    /// new group is asked afterward and creates the entry, because the lease may not have been
-    /// carried over to it yet.
-    fn if_missing_at(&self, to: Voter) -> IfMissing {
-        let old = self.params.placement.groups().next().unwrap_or_default();
-        if old.contains(to) {
-            IfMissing::Report
-        } else {
-            IfMissing::Recreate
         }
     }
 
@@ -369,9 +359,17 @@ impl Attempt {
         let counter = fences.last().counter();
         self.stage = Stage::Granted(counter);
         let vouches = |&voter: &Voter| vouches(self.counters[voter.get()], counter);
+        // X12: a confirmation extends the entries that an adoption's write-back has left out.
+        let lasting = match self.write_back {
+            Some(write_back) if self.params.is_adoption() => self
+                .granted
+                .intersection(write_back.asked)
+                .minus(write_back.denied),
+            _ => self.granted,
+        };
         let known = Known {
             seen: self.granted,
-            vouching: self.granted.iter().filter(vouches).collect(),
+            vouching: lasting.iter().filter(vouches).collect(),
         };
         let grant = Grant {
             fences,
@@ -451,7 +449,7 @@ impl Machine for Attempt {
                 },
             ) => {
                 let voter: VoterSet = self.params.placement.voter(from).into_iter().collect();
-                let vouching = if vouches(counter, fence) {
+                let vouching = if vouches(counter, fence) && !self.params.is_adoption() {
                     voter
                 } else {
                     VoterSet::NONE
@@ -482,17 +480,7 @@ impl Machine for Attempt {
                 floor: self.write_back.map_or(0, |write_back| write_back.to),
                 if_missing: IfMissing::Report,
             },
-            (_, Some(from)) => Request::Swap(Box::new(Swap {
-                view,
-                key,
-                from: from.clone(),
-                token,
-                ttl,
-                slot,
-                floor: self.floor,
-                count: fences,
-                if_missing: self.if_missing_at(to),
-            })),
+            (_, Some(from)) => self.params.swap_request(from, to, self.floor),
             (_, None) => Request::Acquire {
                 view,
                 key,
@@ -512,7 +500,7 @@ impl Machine for Attempt {
     /// the lease after another client has held the key. Also returns `None` if too few nodes still
     /// had the lease for any adoption to succeed.
     fn undo(&self, to: Voter) -> Option<Request> {
-        let is_proved = self.if_missing_at(to) == IfMissing::Report;
+        let is_proved = self.params.if_missing_at(to) == IfMissing::Report;
         let is_lost = self.params.placement.is_blocked_by(self.busy);
         (is_proved && !is_lost).then(|| self.params.restore_request())?
     }

@@ -8,7 +8,7 @@ use crate::lease::{FenceBlock, Key, Token, Ttl};
 use crate::node::message::{Answer, IfMissing, Reply, Request, Swap, ViewId};
 use crate::operation::known::Known;
 use crate::operation::machine::Refusal;
-use crate::quorum::Placement;
+use crate::quorum::{Placement, Voter};
 use crate::time::Instant;
 
 /// The input of an attempt.
@@ -35,6 +35,43 @@ pub struct AcquireParams {
 }
 
 impl AcquireParams {
+    /// Returns how a SWAP treats a missing entry when a handed-over lease is adopted (H2).
+    ///
+    /// The old group must prove that the lease is still held, so it reports a missing entry. The
+    /// new group is asked afterward and creates the entry, because the lease may not have been
+    /// carried over to it yet.
+    pub(super) fn if_missing_at(&self, to: Voter) -> IfMissing {
+        let old = self.placement.groups().next().unwrap_or_default();
+        if old.contains(to) {
+            IfMissing::Report
+        } else {
+            IfMissing::Recreate
+        }
+    }
+
+    /// Returns true if the attempt adopts a lease. SWAP keeps an entry's expiry, so that a failed
+    /// adoption changes nothing. A node therefore counts only after the write-back, which sets the
+    /// TTL (H2).
+    #[inline]
+    pub(super) fn is_adoption(&self) -> bool {
+        self.previous_token.is_some()
+    }
+
+    /// Returns the SWAP that takes the entry of `from` on the node `to`.
+    pub(super) fn swap_request(&self, from: &Token, to: Voter, floor: u64) -> Request {
+        Request::Swap(Box::new(Swap {
+            view: self.view,
+            key: self.key.clone(),
+            from: from.clone(),
+            token: self.token.clone(),
+            ttl: self.ttl,
+            slot: self.placement.slot(),
+            floor,
+            count: self.fences,
+            if_missing: self.if_missing_at(to),
+        }))
+    }
+
     /// Returns the SWAP that restores the previous holder's token, or `None` if the attempt is not
     /// an adoption.
     pub(super) fn restore_request(&self) -> Option<Request> {

@@ -18,18 +18,17 @@ impl LockTable {
     fn replace_token(&mut self, now: Instant, swap: &Swap) -> Reply {
         match (self.entry(now, &swap.key), swap.if_missing) {
             (Some(entry), _) if !entry.is_held_by(&swap.from) => {
-                Reply::Lost(Some(entry.current_holder(now)))
+                return Reply::Lost(Some(entry.current_holder(now)));
             }
-            (None, IfMissing::Report) => Reply::Lost(None),
-            (Some(Entry::Exclusive(hold)), _) if swap.is_restore() => {
-                hold.token = swap.token.clone();
-                Reply::Granted { counter: 0 }
-            }
-            _ => {
-                self.insert(now, &swap.key, &swap.token, swap.ttl);
-                let counter = self.advance_counter(swap.slot, swap.floor, swap.count);
-                Reply::Granted { counter }
-            }
+            (Some(Entry::Exclusive(hold)), _) => hold.token = swap.token.clone(),
+            (_, IfMissing::Report) => return Reply::Lost(None),
+            (_, IfMissing::Recreate) => self.insert(now, &swap.key, &swap.token, swap.ttl),
         }
+        let counter = if swap.is_restore() {
+            0
+        } else {
+            self.advance_counter(swap.slot, swap.floor, swap.count)
+        };
+        Reply::Granted { counter }
     }
 }

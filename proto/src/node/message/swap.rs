@@ -14,7 +14,7 @@ pub struct Swap {
     pub from: Token,
     /// The new holder's token.
     pub token: Token,
-    /// The TTL of the new entry.
+    /// The TTL of an entry that the request creates. An existing entry keeps its expiry.
     pub ttl: Ttl,
     /// The key's fence counter.
     pub slot: FenceCounterId,
@@ -28,7 +28,7 @@ pub struct Swap {
 
 impl Swap {
     /// Returns true if the request undoes an adoption (H5): it reserves no fence and creates no
-    /// entry. A node executes it in any view, and leaves the entry's expiry as it is.
+    /// entry. A node executes it in any view.
     pub fn is_restore(&self) -> bool {
         self.count == 0 && self.if_missing == IfMissing::Report
     }

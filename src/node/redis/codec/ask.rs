@@ -76,7 +76,6 @@ impl<'a> Question<'a> {
             },
             Request::Swap(swap) => Self {
                 what: match swap.if_missing {
-                    _ if swap.is_restore() => b"restore",
                     IfMissing::Recreate => b"seize",
                     IfMissing::Report => b"swap",
                 },

@@ -8,7 +8,6 @@
 --   write:       the highest count if granted; else a rival
 --   keep, heal:  {'kept' or 'made', count}, {'lost'}, or 'lost' and a rival
 --   swap, seize: the highest count if granted; else {'lost'}, or 'lost' and a rival
---   restore:     as swap, with a count of 0
 --   inspect:     {} where the key is free; else a rival
 --   release:     1 deleted, 0 nothing there, -1 another holder's
 --   look:        {remaining ttl}
@@ -49,24 +48,19 @@ function ask.inspect(key, holder)
   return holder == false and {} or rival(key, holder)
 end
 
--- A token takes the place of another one, whose holder has handed its lease over.
-function ask.swap(key, holder, token, ttl, slot, floor, count, before)
+-- N16: replaces the token of a handed-over lease, and keeps its expiry. With a count of 0 it
+-- undoes a swap, in any view, and must not change a counter.
+function ask.swap(key, holder, token, _, slot, floor, count, before)
   if holder ~= before then return { 'lost', unpack(ask.inspect(key, holder)) } end
-  redis.call('SET', key, token, 'PX', ttl)
-  return take(slot, count, floor)
+  redis.call('SET', key, token, 'KEEPTTL')
+  return count > 0 and take(slot, count, floor) or 0
 end
 
 -- The same, but it takes a free key too.
 function ask.seize(key, holder, token, ttl, slot, floor, count, before)
-  if holder == false then holder = before end
-  return ask.swap(key, holder, token, ttl, slot, floor, count, before)
-end
-
--- Undoes a swap. It runs in any view, so it must not prolong the entry or change a counter.
-function ask.restore(key, holder, token, _, _, _, _, before)
-  if holder ~= before then return { 'lost', unpack(ask.inspect(key, holder)) } end
-  redis.call('SET', key, token, 'KEEPTTL')
-  return 0
+  if holder ~= false then return ask.swap(key, holder, token, ttl, slot, floor, count, before) end
+  redis.call('SET', key, token, 'PX', ttl)
+  return take(slot, count, floor)
 end
 
 function ask.write(key, holder, token, ttl, slot, floor, count, life)
