@@ -25,6 +25,8 @@ use crate::world::{Explored, World};
 pub(crate) enum SecondAddress {
     /// It is the view's address, and the configured one is outdated.
     InView,
+    /// It is the view's address, which has another password. A tunnel leads to another node.
+    OtherPassword,
     /// It is the view's Sentinel address, which refuses the process. T9 has stopped the other server.
     Refusing,
     /// It is configured under another name, and replies later than the members.
@@ -46,6 +48,13 @@ pub(crate) const OUTDATED_ALIAS: Scenario = Scenario {
     claims: &[Claim::Exclusion],
     coverage: &[Seen::GrantedByReplaced, Seen::Refused],
     ..FAILOVER_OF_ONE
+};
+
+/// Like `OUTDATED_ALIAS`, but the file's password is outdated too.
+pub(crate) const OUTDATED_PASSWORD: Scenario = Scenario {
+    name: "an outdated address and password",
+    sources: &[Source::TwoAddresses(SecondAddress::OtherPassword)],
+    ..OUTDATED_ALIAS
 };
 
 /// A router addresses a stopped primary directly, and cannot log in to the sentinels.
@@ -89,8 +98,16 @@ impl Explored {
             SecondAddress::InView => {
                 let (node, evidence) = (member(view, 0)?, AliasEvidence::None);
                 let at_alias = statuses.first();
-                rejects_alias(view, node, at_alias, Some(&owner), evidence)
+                rejects_alias(view, node, at_alias, Ok(&owner), evidence)
                     && !self.scenario.is(Mutant::AliasTrusted)
+            }
+            SecondAddress::OtherPassword => {
+                let error = match self.scenario.mutant {
+                    Some(Mutant::RefusalTakenForSilence) => NodeErrorKind::Unreachable,
+                    _ => NodeErrorKind::Denied,
+                };
+                let (node, evidence) = (member(view, 0)?, AliasEvidence::OfOtherNode);
+                rejects_alias(view, node, statuses.first(), Err(error), evidence)
             }
             SecondAddress::Refusing => {
                 let mut stopped = (*world.replaced.as_ref()?.0).clone();
@@ -101,7 +118,7 @@ impl Explored {
                     view,
                     member(view, 0)?,
                     at_alias,
-                    None,
+                    Err(NodeErrorKind::Denied),
                     AliasEvidence::Verified,
                 ) || leads_to_former_primary(
                     ("redis://a", at_alias),
@@ -124,6 +141,7 @@ impl Explored {
 
 each_holds! {
     an_outdated_alias_breaks_no_claim: OUTDATED_ALIAS,
+    an_outdated_password_breaks_no_claim: OUTDATED_PASSWORD,
     a_stopped_alias_breaks_no_claim: STOPPED_ALIAS,
     a_slow_moved_node_breaks_no_claim: MOVED_AND_SLOW,
     a_busy_moved_node_breaks_no_claim: MOVED_AND_BUSY,

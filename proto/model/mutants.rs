@@ -12,7 +12,9 @@ use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::addresses::{MOVED_AND_BUSY, MOVED_AND_SLOW, OUTDATED_ALIAS, STOPPED_ALIAS};
+use crate::addresses::{
+    MOVED_AND_BUSY, MOVED_AND_SLOW, OUTDATED_ALIAS, OUTDATED_PASSWORD, STOPPED_ALIAS,
+};
 use crate::changes::{
     ABORT_AGAIN, ABORT_TWICE, ABORT_UNSEEN, ABORT_VOTE, CARRY, CARRY_VANISH, FORGOTTEN_JOINT_PHASE,
     GROW, HANDOVER, NEW_OWNER_WIPED, OUT_OF_REACH, OUT_OF_REACH_BRIEFLY, OUT_OF_REACH_OF_FOUR,
@@ -290,6 +292,7 @@ each_is_caught! { Mutant;
     with_an_outdated_rival_adopted_in_any_order: ConfiguredNodesIgnored in OUTDATED_RIVAL,
     with_an_outdated_single_nodes_wait: ConfiguredNodesIgnored in OUTDATED_SINGLE_NODE,
     with_an_outdated_alias_trusted: AliasTrusted in OUTDATED_ALIAS,
+    with_a_refusal_taken_for_silence: RefusalTakenForSilence in OUTDATED_PASSWORD,
     with_a_stopped_alias_trusted: StoppedAliasTrusted in STOPPED_ALIAS,
     with_a_slow_moved_node_skipped: NonMembersSkipped in MOVED_AND_SLOW,
     with_a_busy_moved_node_skipped: NonMembersSkipped in MOVED_AND_BUSY,

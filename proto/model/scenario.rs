@@ -562,6 +562,8 @@ pub(crate) enum Mutant {
     AliasTrusted,
     /// A router keeps an alias that once led to the member, although that server was stopped since.
     StoppedAliasTrusted,
+    /// A process takes a refused login at the view's address to mean that nothing runs there.
+    RefusalTakenForSilence,
     /// A bootstrap does not wait for the reply of a configured node outside its view.
     NonMembersSkipped,
 }

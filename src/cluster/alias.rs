@@ -25,7 +25,9 @@ use crate::proto::membership::identity::{
 };
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{NodeError, NodeState, NodeStatus, Reply, Request, ViewId};
+use crate::proto::node::message::{
+    NodeError, NodeErrorKind, NodeState, NodeStatus, Reply, Request, ViewId,
+};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
@@ -123,7 +125,7 @@ impl AliasedNode {
         }
         // A verified alias is checked too: it may lead to a primary that has been replaced since.
         let at_alias = if was_direct {
-            ask_status(&*self.alias).await
+            ask_status(&*self.alias).await.ok()
         } else {
             status.cloned()
         };
@@ -138,8 +140,9 @@ impl AliasedNode {
             return Ok(false);
         }
         let direct = self.direct.get().cloned().map_or_else(connect, Ok)?;
-        let at_view_address = ask_status(&*direct).await;
-        let (at_alias, at_view_address) = (at_alias.as_ref(), at_view_address.as_ref());
+        let answer = ask_status(&*direct).await;
+        let answer = answer.as_ref().map_err(|&kind| kind);
+        let (at_alias, at_view_address) = (at_alias.as_ref(), answer.ok());
         let is_same = are_from_one_server(at_alias, at_view_address);
         self.has_two_routes.store(is_same, Ordering::Release);
         let (alias, member) = (self.alias.address(), view.member(node));
@@ -150,7 +153,7 @@ impl AliasedNode {
             AliasEvidence::None if is_translated => AliasEvidence::OfOtherNode,
             own => own,
         };
-        let is_direct = rejects_alias(view, node, at_alias, at_view_address, evidence)
+        let is_direct = rejects_alias(view, node, at_alias, answer, evidence)
             || leads_to_former_primary((&alias, at_alias), (&member.address, at_view_address));
         // T9 asks the view's sentinels, even if they were silent just now.
         if is_direct || names_sentinels(&member.address) {
@@ -171,10 +174,11 @@ impl AliasedNode {
     }
 }
 
-async fn ask_status(node: &dyn Node) -> Option<NodeStatus> {
+async fn ask_status(node: &dyn Node) -> Result<NodeStatus, NodeErrorKind> {
     match node::call(node, Request::Status, clock::now() + STEP_TIMEOUT).await {
-        Ok(Reply::Status(status)) => Some(*status),
-        _ => None,
+        Ok(Reply::Status(status)) => Ok(*status),
+        Ok(_) => Err(NodeErrorKind::Protocol),
+        Err(error) => Err(error.kind()),
     }
 }
 

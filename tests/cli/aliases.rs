@@ -262,3 +262,43 @@ fn status_and_doctor_name_the_node_at_a_second_address() {
         assert!(!human.contains("--abandon"), "{human}");
     }
 }
+
+#[test]
+fn an_old_copy_is_not_bootstrapped_while_the_views_address_refuses_the_process() {
+    let testbed = Testbed::short(2, 2, 1);
+    let copy = RedisServer::start();
+    let mut client = testbed.servers[0].client();
+    for key in redis::cmd("KEYS")
+        .arg("*")
+        .query::<Vec<String>>(&mut client)
+        .unwrap()
+    {
+        let value: Vec<u8> = redis::cmd("DUMP").arg(&key).query(&mut client).unwrap();
+        redis::cmd("RESTORE")
+            .arg(key)
+            .arg(0)
+            .arg(value)
+            .exec(&mut copy.client())
+            .unwrap();
+    }
+    let epoch = testbed.epoch();
+    let mut set_password = |it| {
+        redis::cmd("CONFIG")
+            .arg(&["SET", "requirepass", it])
+            .exec(&mut client)
+            .unwrap()
+    };
+    set_password("new");
+    testbed.configure(&[copy.url(), testbed.servers[1].url()], 1, SHORT);
+    for command in ["ringlock exec k -- true", "ringlock readmit --wait"] {
+        let run = testbed.shell(command);
+        assert!(run.code == 3 && run.stderr.contains("NOAUTH"), "{run:?}");
+    }
+    for command in ["status", "doctor"] {
+        let run = testbed.run(&[command]);
+        assert!(run.stdout.contains(&testbed.servers[0].url()), "{run:?}");
+    }
+    set_password("");
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    assert_eq!(testbed.epoch(), epoch);
+}

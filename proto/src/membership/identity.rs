@@ -11,10 +11,10 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::membership::former_primary::was_bypassed;
 use crate::membership::placeholder::{min_record_epoch, replaces};
 use crate::membership::quarantine_record::QuarantineRecord;
-use crate::membership::seal::same_lineage;
+use crate::membership::seal::{follows, same_lineage};
 use crate::membership::topology::{Node, TopologyError};
 use crate::membership::view::View;
-use crate::node::message::{NodeState, NodeStatus, ViewId};
+use crate::node::message::{NodeErrorKind, NodeState, NodeStatus, ViewId};
 
 /// Returns true if the server is the one that `view` lists as `node`, with its data intact.
 pub fn is_listed(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
@@ -217,9 +217,13 @@ pub fn rejects_alias(
     view: &View,
     node: NodeIndex,
     at_alias: Option<&NodeStatus>,
-    at_view_address: Option<&NodeStatus>,
+    at_view_address: Result<&NodeStatus, NodeErrorKind>,
     evidence: AliasEvidence,
 ) -> bool {
+    let (is_refused, at_view_address) = (
+        at_view_address.is_err_and(may_serve_others),
+        at_view_address.ok(),
+    );
     let is_node = |status: &NodeStatus| identifies(view, node, status);
     // Where both addresses lead to one server the alias stays: it may name sentinels (T9).
     if at_alias.is_some_and(|status| is_listed(view, node, status))
@@ -231,6 +235,10 @@ pub fn rejects_alias(
     if at_view_address.is_some_and(|status| is_node(status) || is_successor(view, node, status)) {
         return true;
     }
+    // The server that refuses may be the node, and the one at the alias an old copy of it.
+    if is_refused && evidence != AliasEvidence::Verified {
+        return !at_alias.is_some_and(|status| is_rejoining(view, node, status));
+    }
     match evidence {
         _ if at_alias.is_some_and(is_node) => false,
         AliasEvidence::Verified => false,
@@ -238,6 +246,22 @@ pub fn rejects_alias(
         AliasEvidence::OfOtherNode => at_view_address.is_some(),
         AliasEvidence::None | AliasEvidence::Contradicted | AliasEvidence::OtherDatabase => true,
     }
+}
+
+/// Returns true if a server that fails with `error` may grant locks to other clients.
+fn may_serve_others(error: NodeErrorKind) -> bool {
+    use NodeErrorKind::{Denied, Evicting, NotReady, Overloaded};
+    matches!(error, Denied | Evicting | NotReady | Overloaded)
+}
+
+/// Returns true if the server was sealed or quarantined as `node` since `view` admitted that node.
+fn is_rejoining(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
+    let listed = view.nonce(node);
+    let Some(nonce) = status.nonce.as_ref().filter(|&nonce| nonce != listed) else {
+        return false;
+    };
+    follows(nonce, listed)
+        || QuarantineRecord::from_status(status).is_some_and(|it| is_current(view, node, it))
 }
 
 /// Returns true if an alias bypasses the view's sentinels, and leads to a server that T9 has
@@ -324,9 +348,35 @@ mod tests {
                 incarnation: "other".into(),
                 ..status.clone()
             });
-            let found = rejects_alias(&view, node, alias, other_server.as_ref(), evidence);
-            assert!(!rejects_alias(&view, node, alias, alias, evidence) || alias.is_none());
+            let found = rejects_alias(
+                &view,
+                node,
+                alias,
+                other_server.as_ref().ok_or(NodeErrorKind::Timeout),
+                evidence,
+            );
+            assert!(
+                !rejects_alias(
+                    &view,
+                    node,
+                    alias,
+                    alias.ok_or(NodeErrorKind::Timeout),
+                    evidence
+                ) || alias.is_none()
+            );
             assert_eq!(found, is_rejected, "{alias:?} {direct:?} {evidence:?}");
+        }
+        for (alias, error, evidence, is_rejected) in [
+            (&promoted, NodeErrorKind::Denied, OfOtherNode, true),
+            (&empty, NodeErrorKind::Overloaded, OfOtherNode, true),
+            (&listed, NodeErrorKind::Denied, OfOtherNode, false),
+            (&quarantined, NodeErrorKind::Denied, OfOtherNode, false),
+            (&empty, NodeErrorKind::Denied, Verified, false),
+            // The old primary has become a replica.
+            (&promoted, NodeErrorKind::Unsuitable, OfOtherNode, false),
+        ] {
+            let found = rejects_alias(&view, NodeIndex::new(0), Some(alias), Err(error), evidence);
+            assert_eq!(found, is_rejected, "{alias:?} {error:?} {evidence:?}");
         }
     }
 }

@@ -66,11 +66,13 @@ pub fn has_all_entries(nonce: &str, listed: &str) -> bool {
 
 /// Returns true if a node that was a member under both nonces has kept its entries in between.
 pub fn same_lineage(one: &str, other: &str) -> bool {
-    let follows = |nonce: &str, before: &str| {
-        let mut earlier = nonce.rsplit(LINEAGE_SEPARATOR).skip(1);
-        earlier.any(|earlier| earlier == latest(before))
-    };
     one == other || follows(one, other) || follows(other, one)
+}
+
+/// Returns true if `nonce` comes from a seal of a node that had the nonce `before`.
+pub(super) fn follows(nonce: &str, before: &str) -> bool {
+    let mut earlier = nonce.rsplit(LINEAGE_SEPARATOR).skip(1);
+    earlier.any(|earlier| earlier == latest(before))
 }
 
 /// Returns the earliest nonce that `nonce` names, or `nonce` itself.

@@ -179,10 +179,10 @@ impl ClusterSnapshot<'_> {
         (address != report.node.server.address()).then_some(address)
     }
 
-    /// Returns a line for each serving node whose address the view does not have (D18).
+    /// Returns a line for each responding node whose address the view does not have (D18).
     pub(crate) fn unrecorded_moves(&self) -> Vec<String> {
         let line = |report: &ServerReport<'_>| {
-            report.seen.as_ref().ok()?.serving()?;
+            report.seen.as_ref().ok()?;
             let in_view = self.other_address(report)?;
             self.address_in_view(report).is_none().then(|| {
                 format!(

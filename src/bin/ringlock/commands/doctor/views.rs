@@ -37,6 +37,9 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
                     None => remedy.clone(),
                 };
                 report.fail("view", name, reason, remedy);
+                if snapshot.address_in_view(server_report).is_none() {
+                    address(view, server_report, report);
+                }
             }
             State::Retired if is_split => report.warn("view", name, reason, SPLIT_ADVICE),
             State::Retired => report.warn(
