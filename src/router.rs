@@ -356,8 +356,8 @@ impl Router {
     ///
     /// If several callers adopt the same lease, at most one succeeds. Of two callers exactly one
     /// succeeds, provided that all nodes respond and no membership change is in progress. The call
-    /// makes a single attempt by default. With
-    /// [`wait`](Acquire::wait), it retries while too few nodes respond.
+    /// makes a single attempt by default. With [`wait`](Acquire::wait), it retries while too few
+    /// nodes respond.
     ///
     /// # Errors
     /// - [`Error::Lost`]: another client holds the key, or the lease ended before it was adopted.

@@ -293,16 +293,23 @@ mod tests {
     use crate::membership::quarantine_record::Requirements;
     use crate::membership::topology::Topology;
 
-    #[test]
-    fn an_alias_needs_proof() {
+    fn view() -> View {
         let nonces = [("a".to_owned(), "listed".into())].into();
-        let view = View::stable(7, Topology::sample(&["a"], 1), &nonces).unwrap();
-        let server = |nonce: Option<&str>, stamped: &str| NodeStatus {
+        View::stable(7, Topology::sample(&["a"], 1), &nonces).unwrap()
+    }
+
+    fn server(nonce: Option<&str>, stamped: &str) -> NodeStatus {
+        NodeStatus {
             serving: None,
             nonce: nonce.map(Into::into),
             stamped: Some(stamped.into()),
             incarnation: "run".into(),
-        };
+        }
+    }
+
+    #[test]
+    fn an_alias_needs_proof() {
+        let view = view();
         let (listed, empty) = (server(Some("listed"), "run"), server(None, ""));
         let promoted = server(Some("listed"), "another run");
         let record = QuarantineRecord::new("a", Requirements::from_view(&view));
@@ -366,6 +373,15 @@ mod tests {
             );
             assert_eq!(found, is_rejected, "{alias:?} {direct:?} {evidence:?}");
         }
+    }
+
+    #[test]
+    fn a_refusal_at_the_views_address_counts_against_an_alias() {
+        let view = view();
+        let (listed, empty) = (server(Some("listed"), "run"), server(None, ""));
+        let promoted = server(Some("listed"), "another run");
+        let record = QuarantineRecord::new("a", Requirements::from_view(&view));
+        let quarantined = server(Some(&record.to_nonce("f")), "run");
         for (alias, error, evidence, is_rejected) in [
             (&promoted, NodeErrorKind::Denied, OfOtherNode, true),
             (&empty, NodeErrorKind::Overloaded, OfOtherNode, true),

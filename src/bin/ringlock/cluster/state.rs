@@ -186,7 +186,7 @@ impl ClusterSnapshot<'_> {
             let in_view = self.other_address(report)?;
             self.address_in_view(report).is_none().then(|| {
                 format!(
-                    "warning: the cluster has node {} at {}: unless both addresses lead to one server, record the move with `ringlock plan move`, because whatever starts at the old address is taken for the node",
+                    "warning: the cluster has node {} at {}: unless both addresses lead to one server, correct the url if it is outdated, or else record the move with `ringlock plan move`, because whatever starts at the old address is taken for the node",
                     printable(report.name.as_bytes()),
                     printable(in_view.as_bytes())
                 )

@@ -153,7 +153,11 @@ impl<'a> Exchange<'a> {
                 (None, Some(_)) => Password::written("").logins(user),
                 (None, None) => return self.greet(None).await.map(drop),
             };
-            for login in &logins.map_err(denied)? {
+            let logins = logins.unwrap_or_else(|problem| {
+                refusal.get_or_insert(denied(problem));
+                Vec::new()
+            });
+            for login in &logins {
                 match self.greet(Some((login, &current.source))).await? {
                     Some(error) => refusal = refusal.or(Some(error)),
                     None => return Ok(()),

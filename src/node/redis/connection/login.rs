@@ -1,8 +1,8 @@
 //! Chooses the credentials for a new connection.
 //!
 //! A node that the configuration did not name inherits the credentials of another node. Its own may
-//! be in the file by now, or in an entry with the same address. A configured node keeps its
-//! credentials for as long as the server accepts them.
+//! be in the file by now, or in an entry with the same address. For a configured node, an edited
+//! file adds credentials to try.
 
 use crate::config::{NodeConfig, Password, expand_variables};
 use crate::node::redis::connection::address::{Address, ConnectTarget};
@@ -37,7 +37,9 @@ impl Address {
             if !file.was_listed && !inherits {
                 return Ok(vec![own?]);
             }
-            reloaded = own.ok();
+            // A user that the application has set in code must not become the default user.
+            let keeps_user = file.was_listed && self.username.is_some();
+            reloaded = own.ok().filter(|it| it.password.is_some() || !keeps_user);
         }
         let listed = self.entry_at_address.as_ref();
         let listed = listed
@@ -92,6 +94,32 @@ impl Address {
         match &self.target {
             ConnectTarget::Service(service) => service.sentinels.all.first(),
             _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    #[test]
+    fn an_edited_file_adds_a_user_but_not_the_default_user() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let write = |login: &str| {
+            let text = format!("[[node]]\nname = 'a'\nurl = 'redis://{login}127.0.0.1'");
+            std::fs::write(&file, text).unwrap();
+        };
+        write("first:pw@");
+        let config = Config::load(file.path()).unwrap();
+        let node = &config.nodes[0];
+        let address =
+            Address::from_node(&node.url, &RedisOptions::from_config(&config, node)).unwrap();
+        for (login, expected) in [("second:pw@", &["first", "second"][..]), ("", &["first"])] {
+            write(login);
+            let all = address.credentials().unwrap().into_iter();
+            let users: Vec<_> = all.map(|it| it.username.unwrap_or_default()).collect();
+            assert_eq!(users, expected);
         }
     }
 }
