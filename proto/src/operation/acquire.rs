@@ -24,7 +24,7 @@
 use smallvec::{SmallVec, smallvec};
 
 use crate::lease::{COUNTER_LIMIT, Fence, FenceBlock};
-use crate::node::message::{Answer, IfMissing, Reply, Request};
+use crate::node::message::{Answer, Reply, Request};
 pub use crate::operation::acquire_terms::{
     AcquireParams, Denied, DenyReason, Grant, created_no_entry,
 };
@@ -47,6 +47,8 @@ pub struct Attempt {
     denied: VoterSet,
     /// The subset of `denied` that replied BUSY or LOST.
     busy: VoterSet,
+    /// The voters that an adoption has asked to create a missing entry.
+    creating: VoterSet,
     /// Whether the attempt has already failed and released its entries. Outstanding replies only
     /// determine whether the cause is another holder or an outage.
     has_failed: bool,
@@ -91,6 +93,7 @@ impl Attempt {
             granted: VoterSet::NONE,
             denied: VoterSet::NONE,
             busy: VoterSet::NONE,
+            creating: VoterSet::NONE,
             has_failed: false,
             counters: smallvec![0; params.placement.nodes().len()],
             floor: 0,
@@ -197,13 +200,16 @@ impl Attempt {
         if !placement.has_quorum(self.granted) {
             return self.ask_new_group();
         }
-        let Some(counter) = self.agreed_counter() else {
+        let is_confirmed = self.params.t0 < confirmed_at + self.params.view_lease;
+        let counter = self.agreed_counter();
+        // H2: an adoption's write-back extends the lease, so it needs a confirmed view too.
+        if counter.is_none() && (is_confirmed || !self.params.is_adoption()) {
             return self.write_back();
-        };
+        }
         // G6: the replicas may be partitioned from a cluster that has since moved the key. A
         // coordinator allows only `view_lease` for such clients (P3, M2), so a grant under an older
         // confirmation could overlap another lease. A pending reply may still confirm the view.
-        if self.params.t0 >= confirmed_at + self.params.view_lease {
+        let Some(counter) = counter.filter(|_| is_confirmed) else {
             let is_waiting = self.pending_probes > 0 || !self.unanswered().is_empty();
             let wait = Effects::default();
             return if is_waiting {
@@ -211,7 +217,7 @@ impl Attempt {
             } else {
                 self.refuse(DenyReason::Unconfirmed)
             };
-        }
+        };
         let last = Fence::new(self.params.view.epoch, counter);
         match last.and_then(|last| FenceBlock::new(last, self.params.fences)) {
             Some(fences) => self.grant(fences),
@@ -238,6 +244,26 @@ impl Attempt {
             release,
             ..Effects::default()
         }
+    }
+
+    /// Repeats an adoption's SWAP on a node of the new group that has no entry, and creates one.
+    ///
+    /// The first SWAP creates nothing, so that a failed adoption can restore the entries that it
+    /// has found. They are the lease's only ones once the change ends (H5).
+    fn create_entry(&mut self, from: NodeIndex) -> Option<AttemptEffects> {
+        let voter = self.params.placement.voter(from)?;
+        if !self.params.may_create_on(voter) || self.creating.contains(voter) {
+            return None;
+        }
+        if self.has_failed {
+            self.denied = self.denied.with(voter);
+            return Some(self.fail_attempt());
+        }
+        self.creating = self.creating.with(voter);
+        Some(Effects {
+            send: Some((Step::Main, VoterSet::NONE.with(voter))),
+            ..Effects::default()
+        })
     }
 
     /// Asks the new group of a joint placement once the old one has granted.
@@ -428,6 +454,11 @@ impl Machine for Attempt {
         match (self.stage, event) {
             (Stage::Open, Event::Start { probes }) => self.start(probes),
             (Stage::Open, Event::Answered { from, step, answer }) => {
+                if let (Step::Main, Ok(Reply::Lost(None))) = (step, &answer)
+                    && let Some(effects) = self.create_entry(from)
+                {
+                    return effects;
+                }
                 self.record_reply(from, step, answer);
                 self.decide(now, confirmed_at)
             }
@@ -465,31 +496,13 @@ impl Machine for Attempt {
     }
 
     fn request(&self, step: Step, to: Voter) -> Request {
-        let AcquireParams {
-            view, ttl, fences, ..
-        } = self.params;
-        let (key, token) = (self.params.key.clone(), self.params.token.clone());
-        let slot = self.params.placement.slot();
-        match (step, &self.params.previous_token) {
-            (Step::WriteBack, _) => Request::Extend {
-                view,
-                key,
-                token,
-                ttl,
-                slot,
-                floor: self.write_back.map_or(0, |write_back| write_back.to),
-                if_missing: IfMissing::Report,
-            },
-            (_, Some(from)) => self.params.swap_request(from, to, self.floor),
-            (_, None) => Request::Acquire {
-                view,
-                key,
-                token,
-                ttl,
-                slot,
-                floor: self.floor,
-                count: fences,
-            },
+        match step {
+            Step::WriteBack => self
+                .params
+                .write_back_request(self.write_back.map_or(0, |it| it.to)),
+            _ => self
+                .params
+                .main_request(self.floor, self.creating.contains(to)),
         }
     }
 
@@ -500,7 +513,7 @@ impl Machine for Attempt {
     /// the lease after another client has held the key. Also returns `None` if too few nodes still
     /// had the lease for any adoption to succeed.
     fn undo(&self, to: Voter) -> Option<Request> {
-        let is_proved = self.params.if_missing_at(to) == IfMissing::Report;
+        let is_proved = !self.creating.contains(to);
         let is_lost = self.params.placement.is_blocked_by(self.busy);
         (is_proved && !is_lost).then(|| self.params.restore_request())?
     }
@@ -520,6 +533,7 @@ mod tests {
 
     use super::*;
     use crate::lease::{Key, Token, Ttl};
+    use crate::node::message::IfMissing;
     use crate::node::message::{CurrentHolder, FenceCounterId, NodeError, NodeErrorKind, ViewId};
 
     const VIEW: ViewId = ViewId {
@@ -924,6 +938,36 @@ mod tests {
         assert_eq!(grant.fences.current(), fence(6));
     }
 
+    /// Lets an adoption win the old group of `overlapping`, and find no entry on node 3.
+    fn reach_new_group(attempt: &mut Attempt) {
+        let granted = Reply::Granted { counter: 1 };
+        let sent =
+            [(0, granted.clone()), (1, granted), (3, Reply::Lost(None))].map(|(from, reply)| {
+                let (from, step, answer) = (NodeIndex::new(from), Step::Main, Ok(reply));
+                let effects = attempt.on(T0, T0, Event::Answered { from, step, answer });
+                effects.send.map_or(0, |(_, voters)| voters.len())
+            });
+        assert_eq!(sent, [0, 2, 1]);
+    }
+
+    #[test]
+    fn an_adoption_extends_nothing_in_an_unconfirmed_view() {
+        let params = params(Placement::stable(FenceCounterId::SINGLE, &nodes(&[0])));
+        let t0 = T0 + params.view_lease;
+        for (confirmed_at, is_extended) in [(T0, false), (t0, true)] {
+            let mut attempt = Attempt::new(AcquireParams {
+                previous_token: Some(Token::new(6, None)),
+                t0,
+                ..params.clone()
+            });
+            let _ = attempt.on(t0, T0, Event::Start { probes: Vec::new() });
+            let (from, step) = (NodeIndex::new(0), Step::Main);
+            let answer = Ok(Reply::Granted { counter: 1 });
+            let effects = attempt.on(t0, confirmed_at, Event::Answered { from, step, answer });
+            assert_eq!(effects.send.is_some(), is_extended);
+        }
+    }
+
     #[test]
     fn a_lease_that_is_taken_over_must_be_in_the_old_group() {
         let placement = overlapping();
@@ -933,7 +977,12 @@ mod tests {
             ..params(placement)
         });
         let _ = attempt.on(T0, T0, Event::Start { probes: Vec::new() });
-        for (node, expected) in [(2, IfMissing::Report), (3, IfMissing::Recreate)] {
+        reach_new_group(&mut attempt);
+        for (node, expected) in [
+            (4, IfMissing::Report),
+            (2, IfMissing::Report),
+            (3, IfMissing::Recreate),
+        ] {
             let voter = placement.voter(NodeIndex::new(node)).unwrap();
             let request = attempt.request(Step::Main, voter);
             let Request::Swap(swap) = request else {
@@ -941,6 +990,8 @@ mod tests {
             };
             assert_eq!((&swap.from, swap.if_missing), (&from, expected));
         }
+        let mut attempt = Attempt::new(attempt.params);
+        let _ = attempt.on(T0, T0, Event::Start { probes: Vec::new() });
         let mut lost = |from| {
             let (from, answer) = (NodeIndex::new(from), Ok(Reply::Lost(None)));
             let step = Step::Main;
@@ -969,12 +1020,15 @@ mod tests {
                 other => panic!("{other:?}"),
             })
         };
-        for node in [0, 1, 2] {
+        let unanswered = attempt.clone();
+        reach_new_group(&mut attempt);
+        for node in [0, 1, 2, 4] {
             let back = (attempt.params().token.clone(), before.clone());
             assert_eq!(undo(&attempt, node), Some(back));
         }
-        // In the new group, the attempt itself may have created the entry.
+        // There, the attempt itself may have created the entry.
         assert_eq!(undo(&attempt, 3), None);
+        attempt = unanswered;
         for from in [0, 1] {
             let (from, answer) = (NodeIndex::new(from), Ok(Reply::Lost(None)));
             let step = Step::Main;

@@ -35,18 +35,13 @@ pub struct AcquireParams {
 }
 
 impl AcquireParams {
-    /// Returns how a SWAP treats a missing entry when a handed-over lease is adopted (H2).
+    /// Returns true if an adoption may create a missing entry on the node `to` (H2).
     ///
-    /// The old group must prove that the lease is still held, so it reports a missing entry. The
-    /// new group is asked afterward and creates the entry, because the lease may not have been
-    /// carried over to it yet.
-    pub(super) fn if_missing_at(&self, to: Voter) -> IfMissing {
+    /// The old group must prove that the lease is still held. The lease may not have been carried
+    /// over to the new group yet.
+    pub(super) fn may_create_on(&self, to: Voter) -> bool {
         let old = self.placement.groups().next().unwrap_or_default();
-        if old.contains(to) {
-            IfMissing::Report
-        } else {
-            IfMissing::Recreate
-        }
+        self.is_adoption() && !old.contains(to)
     }
 
     /// Returns true if the attempt adopts a lease. SWAP keeps an entry's expiry, so that a failed
@@ -57,19 +52,52 @@ impl AcquireParams {
         self.previous_token.is_some()
     }
 
-    /// Returns the SWAP that takes the entry of `from` on the node `to`.
-    pub(super) fn swap_request(&self, from: &Token, to: Voter, floor: u64) -> Request {
+    /// Returns the attempt's ACQUIRE, or an adoption's SWAP, which `creates` a missing entry or
+    /// reports it.
+    #[inline]
+    pub(super) fn main_request(&self, floor: u64, creates: bool) -> Request {
+        let (key, token) = (self.key.clone(), self.token.clone());
+        let (view, ttl, slot, count) = (self.view, self.ttl, self.placement.slot(), self.fences);
+        let Some(from) = self.previous_token.clone() else {
+            return Request::Acquire {
+                view,
+                key,
+                token,
+                ttl,
+                slot,
+                floor,
+                count,
+            };
+        };
+        let if_missing = if creates {
+            IfMissing::Recreate
+        } else {
+            IfMissing::Report
+        };
         Request::Swap(Box::new(Swap {
+            view,
+            key,
+            from,
+            token,
+            ttl,
+            slot,
+            floor,
+            count,
+            if_missing,
+        }))
+    }
+
+    /// Returns the EXTEND that raises a node's counter to `floor` (G5).
+    pub(super) fn write_back_request(&self, floor: u64) -> Request {
+        Request::Extend {
             view: self.view,
             key: self.key.clone(),
-            from: from.clone(),
             token: self.token.clone(),
             ttl: self.ttl,
             slot: self.placement.slot(),
             floor,
-            count: self.fences,
-            if_missing: self.if_missing_at(to),
-        }))
+            if_missing: IfMissing::Report,
+        }
     }
 
     /// Returns the SWAP that restores the previous holder's token, or `None` if the attempt is not
