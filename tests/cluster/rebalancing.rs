@@ -5,6 +5,7 @@ mod coordinators;
 mod crashing_router;
 mod followers;
 mod force;
+mod handing_over;
 mod losses;
 mod paused_process;
 mod permits;
