@@ -17,8 +17,7 @@ use crate::output::printable;
 
 const ABORT: &str = "ringlock abort";
 const READMIT: &str = "ringlock readmit --wait";
-const READMITS: &str =
-    "readmits the nodes and waits until they serve; a running router also readmits them";
+const READMITS: &str = "readmits the nodes and waits until they serve; a running router also readmits them, unless it is still connected to their old servers";
 const BOOTSTRAPS: &str = "bootstraps the cluster; list all its nodes, because bootstrapping only some creates a second cluster";
 
 /// The repair steps for an operator.

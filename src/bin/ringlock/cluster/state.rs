@@ -350,7 +350,7 @@ fn quarantined(left: Option<Duration>) -> String {
         || waits.into(),
         |left| {
             format!(
-                "{waits} for about {}, if a router has run since its quarantine and the other nodes could vote",
+                "{waits} for about {}, if a router has been connected to this server since its quarantine and the other nodes could vote",
                 span(left)
             )
         },
