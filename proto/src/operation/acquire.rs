@@ -533,8 +533,9 @@ mod tests {
 
     use super::*;
     use crate::lease::{Key, Token, Ttl};
-    use crate::node::message::IfMissing;
-    use crate::node::message::{CurrentHolder, FenceCounterId, NodeError, NodeErrorKind, ViewId};
+    use crate::node::message::{
+        CurrentHolder, FenceCounterId, IfMissing, NodeError, NodeErrorKind, ViewId,
+    };
 
     const VIEW: ViewId = ViewId {
         epoch: 3,
