@@ -52,7 +52,10 @@ impl Config {
         config.origin = Origin::default();
         config.nodes.retain(|it| it.name != node.name);
         #[cfg(feature = "redis")]
-        config.nodes.retain(|it| !is_same_server(it, node));
+        {
+            let is_at_address = at_address_of(node);
+            config.nodes.retain(|it| !is_at_address(it));
+        }
         config
     }
 
@@ -61,7 +64,19 @@ impl Config {
     #[cfg(feature = "redis")]
     #[doc(hidden)]
     pub fn entries_at_address(&self, node: &NodeConfig) -> impl Iterator<Item = &NodeConfig> {
-        self.nodes.iter().filter(|it| is_same_server(it, node))
+        let is_at_address = at_address_of(node);
+        self.nodes.iter().filter(move |it| is_at_address(it))
+    }
+
+    /// Returns an entry that has the server of `node` under another name. A node that is reached
+    /// exactly as configured needs none.
+    #[cfg(feature = "redis")]
+    pub(crate) fn other_entry_at_address(&self, node: &NodeConfig) -> Option<&NodeConfig> {
+        if self.nodes.contains(node) {
+            return None;
+        }
+        self.entries_at_address(node)
+            .find(|it| it.name != node.name)
     }
 
     /// Returns the settings for reaching `entry` like a member that is listed only by its address,
@@ -135,23 +150,27 @@ fn parsed(node: &NodeConfig) -> Option<NodeUrl> {
     NodeUrl::parse(&expand_variables(&node.url).ok()?).ok()
 }
 
+/// Returns a predicate for the entries that have the server of `node`.
 #[cfg(feature = "redis")]
-fn is_same_server(one: &NodeConfig, other: &NodeConfig) -> bool {
-    let urls = parsed(one).zip(parsed(other));
-    urls.is_some_and(|(one, other)| one.is_same_server(&other))
+fn at_address_of(node: &NodeConfig) -> impl Fn(&NodeConfig) -> bool {
+    let url = parsed(node);
+    move |entry| {
+        let urls = parsed(entry).zip(url.as_ref());
+        urls.is_some_and(|(one, other)| one.is_same_server(other))
+    }
 }
 
 /// Copies the credentials of `by` to `node`. Returns true if `by` had any, or if the URL of `node`
 /// already contains credentials.
 #[cfg(feature = "redis")]
 fn copy_credentials(node: &mut NodeConfig, by: &NodeConfig) -> bool {
-    let place = expand_variables(&node.url).and_then(|url| NodeUrl::parse(&url));
-    if place.as_ref().is_ok_and(|place| place.login.is_some()) {
+    let place = parsed(node);
+    if place.as_ref().is_some_and(|place| place.login.is_some()) {
         return true;
     }
     (node.username, node.password) = (by.username.clone(), by.password.clone());
     let has_options = node.username.is_some() || node.password.is_some();
-    let Ok(mut place) = place else {
+    let Some(mut place) = place else {
         return has_options;
     };
     let Ok(url) = expand_variables(&by.url) else {

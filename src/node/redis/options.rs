@@ -97,10 +97,7 @@ impl RedisOptions {
             password: node.password.clone(),
             connect_timeout: config.router.connect_timeout,
             later_login: config.credentials_file(node),
-            entry_at_address: config
-                .entries_at_address(node)
-                .find(|it| it.name != node.name)
-                .cloned(),
+            entry_at_address: config.other_entry_at_address(node).cloned(),
             on_data_loss: config.router.on_data_loss,
         }
     }

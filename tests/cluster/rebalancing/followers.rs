@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use ringlock::rebalancer::Phase;
 use ringlock::{Change, Config, Error, Guard, Init, NodeConfig, OnMismatch, Router, RouterBuilder};
 
-use crate::rebalancing::{apply, builder, connect, epoch, newcomer};
+use crate::rebalancing::{apply, builder, connect, epoch, key_of, newcomer};
 use ringlock_test_support::{ARMS, Cluster, RedisServer, ms, name};
 
 fn replacement(cluster: &Cluster, node: usize, by: usize) -> Change {
@@ -119,16 +119,8 @@ async fn a_listed_url_is_reached_with_its_own_password_or_the_shared_one() {
         };
         let running = start().await.unwrap();
         let joining = NodeConfig::new("c", url(&format!("default:{required}@"), 2));
-        let plan = operator
-            .rebalancer()
-            .plan([Change::Add(joining)])
-            .await
-            .unwrap();
-        operator.rebalancer().apply(&plan, |_| {}).await.unwrap();
-        let mut keys = (0..).map(|key| format!("key-{key}"));
-        let key = keys
-            .find(|key| &*operator.route(key).unwrap().owner == "c")
-            .unwrap();
+        apply(&operator, [Change::Add(joining)]).await;
+        let key = key_of(&operator, "c");
         for router in [running, start().await.unwrap()] {
             let guard = router.acquire(&key).wait(ms(5_000)).await;
             let guard = guard.unwrap_or_else(|error| panic!("{required:?}, {listed:?}: {error}"));
@@ -155,16 +147,8 @@ async fn a_corrected_password_of_a_configured_node_is_read_from_the_file() {
     let config = Config::load(file.path()).unwrap();
     std::fs::write(&file, text + &node("b", url("new"))).unwrap();
     let running = Router::connect(config).await.unwrap();
-    let rebalancer = operator.rebalancer();
-    let plan = rebalancer
-        .plan([Change::Add(NodeConfig::new("b", url("new")))])
-        .await
-        .unwrap();
-    rebalancer.apply(&plan, |_| {}).await.unwrap();
-    let mut keys = (0..).map(|key| format!("key-{key}"));
-    let key = keys
-        .find(|key| &*operator.route(key).unwrap().owner == "b")
-        .unwrap();
+    apply(&operator, [Change::Add(NodeConfig::new("b", url("new")))]).await;
+    let key = key_of(&operator, "b");
     let guard = running.acquire(&key).wait(ms(5_000)).await.unwrap();
     assert_eq!(guard.fence().epoch(), operator.view().id().epoch);
 }
