@@ -332,3 +332,15 @@ async fn a_server_that_can_evict_does_not_change_to_waiting() {
         .unwrap_err();
     assert!(format!("{error:#}").contains("can evict"), "{error:#}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_can_evict_is_not_forced_to_waiting() {
+    let [server, lost] = [(); 2].map(|()| RedisServer::start_with(&VOLATILE));
+    let router = builder(&[&server, &lost], OnDataLoss::Continue, LONG_TTL).connect();
+    let rebalancer = router.await.unwrap().rebalancer();
+    drop(lost);
+    let changes = [Change::OnDataLoss(OnDataLoss::Wait)];
+    let force = rebalancer.force([name(1)], changes, |_| panic!("the force has begun"));
+    let error = force.await.unwrap_err();
+    assert!(format!("{error:#}").contains("can evict"), "{error:#}");
+}

@@ -291,6 +291,7 @@ mod tests {
     use super::AliasEvidence::{OfOtherNode, Verified};
     use super::*;
     use crate::membership::quarantine_record::Requirements;
+    use crate::membership::seal::sealed;
     use crate::membership::topology::Topology;
 
     fn view() -> View {
@@ -382,11 +383,15 @@ mod tests {
         let promoted = server(Some("listed"), "another run");
         let record = QuarantineRecord::new("a", Requirements::from_view(&view));
         let quarantined = server(Some(&record.to_nonce("f")), "run");
+        let [sealed, sealed_other] =
+            ["listed", "other"].map(|own| server(Some(&sealed(own, "f")), "run"));
         for (alias, error, evidence, is_rejected) in [
             (&promoted, NodeErrorKind::Denied, OfOtherNode, true),
             (&empty, NodeErrorKind::Overloaded, OfOtherNode, true),
             (&listed, NodeErrorKind::Denied, OfOtherNode, false),
             (&quarantined, NodeErrorKind::Denied, OfOtherNode, false),
+            (&sealed, NodeErrorKind::Denied, OfOtherNode, false),
+            (&sealed_other, NodeErrorKind::Denied, OfOtherNode, true),
             (&empty, NodeErrorKind::Denied, Verified, false),
             // The old primary has become a replica.
             (&promoted, NodeErrorKind::Unsuitable, OfOtherNode, false),
