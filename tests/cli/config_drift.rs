@@ -61,6 +61,10 @@ fn replicas_that_the_file_asks_for_later_are_missed_everywhere() {
     assert!(run.code == 3 && run.stderr.contains(lacks), "{run:?}");
     let (human, json) = testbed.both(&["status"], 4);
     assert!(human.contains(lacks), "{human}");
+    assert!(
+        human.contains("a router with this configuration cannot connect"),
+        "{human}"
+    );
     assert_eq!(json["shortfall"]["lacks"], lacks);
 
     testbed.follow(&refused.stderr);

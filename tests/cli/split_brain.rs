@@ -45,6 +45,10 @@ fn is_reported_and_repaired(accidental: &[usize], restarted: &[usize]) {
             "{text}"
         );
     }
+    assert!(
+        status.contains("the servers belong to more than one cluster"),
+        "{status}"
+    );
     let real = format!("(members {};", testbed.urls().join(", "));
     assert!(
         status.matches("(members ").count() == 2 && status.contains(&real),

@@ -7,7 +7,7 @@ use crate::node::message::ViewId;
 /// Why a node blocks a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Obstacle {
-    /// The node does not reply.
+    /// The node does not reply, or replies with an error such as a refused login.
     Silent,
     /// The node serves another cluster, or an outdated view of this one.
     Foreign(ViewId),
@@ -20,7 +20,7 @@ pub enum Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Silent => f.write_str("does not answer"),
+            Self::Silent => f.write_str("does not answer, or only with an error"),
             Self::Foreign(view) => write!(
                 f,
                 "serves view {view}, which belongs to another cluster or is outdated"

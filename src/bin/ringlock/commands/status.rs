@@ -162,8 +162,6 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     let nodes = nodes(&snapshot);
-    let service = availability(&snapshot, &nodes);
-    let meaning = service.human();
     let unconfigured = snapshot.unconfigured();
     let shortfall = snapshot.shortfall(config).map(|shortfall| ShortfallReport {
         lacks: shortfall.to_string(),
@@ -173,6 +171,14 @@ pub(crate) async fn run(
             shortfall.remedy()
         },
     });
+    let mut service = availability(&snapshot, &nodes);
+    if is_split(&snapshot) {
+        service.summary +=
+            "; the servers belong to more than one cluster, so a key can have two holders";
+    } else if shortfall.is_some() {
+        service.summary += "; a router with this configuration cannot connect";
+    }
+    let meaning = service.human();
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());
     let mut advice = snapshot.advice(config);
