@@ -7,6 +7,7 @@ use ringlock::{Cause, Error, Init, NodeErrorKind, Released, Router};
 
 use ringlock_test_support::fake::FakeServer;
 use ringlock_test_support::node::DEADLINE_MARGIN;
+use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{RedisServer, ms, pause_since};
 
 /// Three nodes, the first of which may lie, and a router with one replica for
@@ -127,6 +128,29 @@ async fn it_is_disconnected_and_reconnected() {
         testbed.fake_server.say(said, is_last);
         testbed.refused(tag).await;
         testbed.recovers(tag).await;
+    }
+}
+
+/// A distant server gets many requests before it has answered the first. Their replies look like
+/// more of the incomplete one, and must not keep the connection open.
+#[tokio::test]
+async fn a_reply_that_never_ends_closes_a_busy_connection() {
+    let server = RedisServer::start();
+    let fake_server = FakeServer::before(&server).await;
+    let address = fake_server.url().replace("redis://", "");
+    let network = Proxy::tcp(&address, Mode::Slow(ms(5))).unwrap();
+    let builder = Router::builder().init(Init::Now).node("a", network.url());
+    let router = builder.node_timeout(ms(500)).connect().await.unwrap();
+    fake_server.say(b"$4000000\r\nx", false);
+    router.try_acquire("first").await.unwrap_err();
+    fake_server.tell_the_truth();
+    let begun = Instant::now();
+    for attempt in 0.. {
+        match router.try_acquire(format!("key-{attempt}")).await {
+            Ok(_) => break,
+            Err(error) => assert!(begun.elapsed() < DEADLINE_MARGIN, "{error}"),
+        }
+        tokio::time::sleep(pause_since(begun)).await;
     }
 }
 

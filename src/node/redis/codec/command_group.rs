@@ -14,7 +14,7 @@ use crate::proto::lease::{Holder, Mode, Permit};
 use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
 
-/// A connection that owes a reply and is silent for this long is closed (C7).
+/// A connection that owes a reply and completes none for this long is closed (C7).
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Commands of one kind, answered together.
@@ -215,7 +215,7 @@ impl CommandGroup {
     }
 
     /// Fails the requests that have timed out; their replies will be discarded. The server last
-    /// sent data at `heard_at`. Returns true if the connection is stuck.
+    /// replied at `heard_at`. Returns true if the connection is stuck.
     pub(crate) fn expire(&mut self, now: Instant, heard_at: Instant) -> bool {
         self.given_up = self.given_up.max(heard_at + SILENCE_TIMEOUT);
         if now >= self.due {

@@ -4,14 +4,14 @@
 //!
 //! - A request times out at its `deadline`, which for a lock request starts as the node timeout.
 //!   While the server answers other requests, the deadline moves to one node timeout after the
-//!   server last sent data. A stall of this process does not count as silence of the server.
+//!   server last replied. A stall of this process does not count as silence of the server.
 //! - `latest` caps that postponement, in real time. It is the caller's time limit, or two node
 //!   timeouts if there is none, and at most half the TTL. A request without a `ReplyTimeout` is
 //!   not postponed in this way.
 //! - `limit` equals `latest` if the caller set a time limit, and is `None` otherwise. It caps the
 //!   extra time for a reply that awaits an identity check; see [`PendingRequest::await_check`].
 //! - `SILENCE_TIMEOUT` applies to the connection, which is closed if the server owes a reply and
-//!   sends nothing for that long. A request that times out leaves the connection open.
+//!   completes none for that long. A request that times out leaves the connection open.
 //! - `StallAwareTimeout` moves none of these. It bounds waits outside the pipeline, such as
 //!   connecting, and ends `node::call` if the runtime that enforces the deadline is not running.
 
@@ -52,7 +52,7 @@ impl Default for PendingRequest {
 }
 
 impl PendingRequest {
-    /// Updates the deadline for a server that last sent data at `heard_at`, and returns true if it
+    /// Updates the deadline for a server that last replied at `heard_at`, and returns true if it
     /// has not passed.
     pub(crate) fn is_awaited(&mut self, now: Instant, heard_at: Instant) -> bool {
         self.deadline = self.deadline.max(self.reply.waits_until(heard_at));

@@ -284,7 +284,7 @@ impl Queue {
         }
     }
 
-    /// Removes the requests that have timed out. The server last sent data at `heard_at`. An empty
+    /// Removes the requests that have timed out. The server last replied at `heard_at`. An empty
     /// queue frees its memory.
     pub(crate) fn expire(&mut self, now: Instant, heard_at: Instant) -> Vec<PendingRequest> {
         let mut expired = Vec::new();

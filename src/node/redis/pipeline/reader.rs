@@ -88,7 +88,7 @@ pub(crate) struct ConnectionReader<'a> {
     recheck_at: Instant,
     /// When to free the buffers of a burst.
     shrink_at: Option<Instant>,
-    /// When the server last sent data, moved forward by the stalls of this process since.
+    /// When the server last replied, moved forward by the stalls of this process since.
     heard_at: Instant,
     /// Groups that await replies, oldest first. The newest may still be with the writer.
     in_flight: VecDeque<CommandGroup>,
@@ -298,10 +298,7 @@ impl<'a> ConnectionReader<'a> {
     fn received(&mut self, read: io::Result<usize>) -> Result<(), NodeError> {
         match read {
             Ok(0) => Err(self.broken(&io::ErrorKind::UnexpectedEof.into())),
-            Ok(_) => {
-                self.heard_at = clock::now();
-                self.process_replies(self.heard_at)
-            }
+            Ok(_) => self.process_replies(clock::now()),
             Err(error) => Err(self.broken(&error)),
         }
     }
@@ -354,7 +351,7 @@ impl<'a> ConnectionReader<'a> {
             count: self.count,
             ..Completion::default()
         };
-        let mut consumed = 0;
+        let (mut consumed, already_scanned) = (0, self.inbox.scanned);
         let mut outcome = loop {
             match self.inbox.next(consumed, self.in_flight.front_mut()) {
                 Ok(Next::More) => break Ok(()),
@@ -373,6 +370,10 @@ impl<'a> ConnectionReader<'a> {
                 }
             }
         };
+        // C7: after a wrong length, all later replies look like more of one incomplete reply.
+        if consumed + self.inbox.scanned > already_scanned {
+            self.heard_at = now;
+        }
         self.inbox.bytes.drain(..consumed);
         self.count = completion.count;
         if let Some(status) = &completion.status {

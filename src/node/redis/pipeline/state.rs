@@ -429,7 +429,7 @@ impl Pipeline {
         self.state.lock().queue.postpone(delay);
     }
 
-    /// Fails the queued requests that have timed out. The server last sent data at `heard_at`.
+    /// Fails the queued requests that have timed out. The server last replied at `heard_at`.
     pub(crate) fn expire(&self, now: Instant, heard_at: Instant) {
         let mut state = self.state.lock();
         state.timer = None;
