@@ -46,6 +46,7 @@ fn drive(
         random: 0.0,
     };
     let extra_release = mutations::extra_release(scenario, lease_state, &event);
+    let skips_restore = transfer::skips_restore(scenario, &event);
     let mut driven = Driven {
         outcome: driver.on(lease_state, &moment, event),
         ..Driven::default()
@@ -53,12 +54,16 @@ fn drive(
     mutations::believe(scenario, lease_state, now);
     for action in std::iter::from_fn(|| driver.poll()).chain(extra_release) {
         match action {
+            Action::Ask(..)
+                if driven.outcome.is_some() && scenario.is(Mutant::NewReplicaNotSwapped) => {}
             Action::Ask(node, step, request) => {
                 let request = mutations::asked(scenario, request);
                 driven.requests.push((home(at, node), step.into(), request));
             }
             Action::Release(node, undo) => {
-                let undo = undo.map(|undo| transfer::undone(scenario, undo));
+                let undo = undo
+                    .filter(|_| !skips_restore)
+                    .map(|undo| transfer::undone(scenario, undo));
                 let request = ReleaseRetry::new(at, undo, now).request(key(), token.clone());
                 driven
                     .requests

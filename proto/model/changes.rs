@@ -30,7 +30,7 @@ const fn quorum(plan: Plan) -> Plan {
 }
 
 const A: Plan = plan(0, 1);
-const B: Plan = plan(1, 2);
+pub(crate) const B: Plan = plan(1, 2);
 const C: Plan = plan(2, 3);
 const ABC: Plan = plan(0, 3);
 

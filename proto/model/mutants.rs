@@ -63,7 +63,9 @@ use crate::shared::{DOWNGRADE, READ_EXTENDS_OF_THREE, READ_WRITE, READ_WRITE_OF_
 use crate::shared_servers::{
     CONTINUED, CONTINUED_BY_VOTE, CONTINUED_FROM_SNAPSHOT, CONTINUING_FILE, EVICTED,
 };
-use crate::transferred::{HANDED, HANDED_OF_THREE, RESTORED_VIEWS};
+use crate::transferred::{
+    ADOPTED_AGAIN, ADOPTED_IN_OVERLAP, HANDED, HANDED_OF_THREE, RESTORED_VIEWS,
+};
 use crate::world::Explored;
 
 fn is_caught(mutant: Mutant, scenario: Scenario) {
@@ -231,6 +233,8 @@ each_is_caught! { Mutant;
     with_a_lease_given_back_after_its_end: GivesBackFree in HANDED,
     with_an_adoption_that_extends_nothing: NoWriteBack in HANDED,
     with_a_restore_that_needs_its_view: RestoreNeedsView in RESTORED_VIEWS,
+    with_a_restore_that_the_new_group_prevents: NewGroupPreventsRestore in ADOPTED_AGAIN,
+    with_an_adoption_that_skips_a_new_replica: NewReplicaNotSwapped in ADOPTED_IN_OVERLAP,
     with_two_adopters_of_one_lease: SwapsAnyToken in HANDED,
     with_the_fence_of_the_holder_before: FenceKept in HANDED,
     with_a_lease_that_counts_on_its_grace: GraceCounts in GRACE,

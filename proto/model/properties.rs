@@ -9,6 +9,7 @@ use stateright::Property;
 use crate::cluster::home;
 use crate::faults::served;
 use crate::scenario::at;
+use crate::transfer::is_transferred;
 use crate::world::{Explored, World};
 
 /// A claim of the protocol.
@@ -62,6 +63,8 @@ pub(crate) enum Claim {
     /// A lease that was extended twice since the last node came back outlives the loss of
     /// the next one.
     Outlasts,
+    /// A failed adoption does not free the key, and a successful one replaces every entry.
+    Transferred,
 }
 
 impl Claim {
@@ -108,6 +111,15 @@ impl Claim {
         Self::NoOrphan,
         Self::Ends,
         Self::Grace,
+    ];
+
+    /// For adoptions in a joint view, while no time passes.
+    pub(crate) const ADOPTION: &'static [Self] = &[
+        Self::Exclusion,
+        Self::Continuity,
+        Self::FenceOrder,
+        Self::Ends,
+        Self::Transferred,
     ];
 
     /// For rolling restarts.
@@ -233,6 +245,7 @@ impl Claim {
             Self::NotTaken => unbroken!(NotTaken, "L5 not taken"),
             Self::NotPassed => unbroken!(NotPassed, "L6 not passed"),
             Self::Outlasts => unbroken!(Outlasts, "L7 outlasts"),
+            Self::Transferred => Property::always("H2, H5 transferred", is_transferred),
             Self::Ends => unbroken!(Ends, "every operation ends"),
             Self::NotKept => Property::always("L4 not kept", |model: &Explored, world: &World| {
                 let is_in_time = |since: u8| world.tick < since + model.scenario.retain;

@@ -474,6 +474,10 @@ pub(crate) enum Mutant {
     GivesBackFree,
     /// A node restores the previous token only in the view of the failed adoption.
     RestoreNeedsView,
+    /// A failed adoption deletes the old group's entries if another token blocks the new group.
+    NewGroupPreventsRestore,
+    /// An adoption skips the joining nodes if the old group's replies are a quorum of both groups.
+    NewReplicaNotSwapped,
     /// An adopter takes the place of any holder.
     SwapsAnyToken,
     /// An adopter keeps the previous holder's fence.

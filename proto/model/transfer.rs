@@ -2,11 +2,14 @@
 
 use ringlock_proto::lease::{Fence, Loss, Token};
 use ringlock_proto::node::message::{IfMissing, Reply, Request};
+use ringlock_proto::operation::machine::Event;
+use ringlock_proto::quorum::majority;
 
 use crate::client::Client;
 use crate::outcomes::Context;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Mutant, Scenario};
+use crate::scenario::{Mutant, Scenario, at};
+use crate::world::{Explored, World};
 
 /// The contents of a lease that was serialized for handover.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -55,6 +58,35 @@ impl Client {
             context.broken = Some(Claim::Continuity);
         }
     }
+}
+
+/// Checks [`Claim::Transferred`] whenever no message is in flight.
+pub(crate) fn is_transferred(model: &Explored, world: &World) -> bool {
+    let Some(handed) = world.handed.as_ref().filter(|_| world.post.is_empty()) else {
+        return true;
+    };
+    let now = at(world.tick);
+    if world.fences.highest(false) > handed.fence {
+        let mut entries = world.nodes.iter().flat_map(|node| node.live(now));
+        return entries.all(|(_, token, _)| *token != handed.token);
+    }
+    let old_group = &world.nodes[..model.scenario.replicas];
+    let locked = old_group
+        .iter()
+        .filter(|node| node.live(now).next().is_some());
+    locked.count() >= majority(old_group.len())
+}
+
+/// Returns true if the scenario's mutant restores nothing after `event`.
+pub(crate) fn skips_restore(scenario: &Scenario, event: &Event) -> bool {
+    scenario.is(Mutant::NewGroupPreventsRestore)
+        && matches!(
+            event,
+            Event::Answered {
+                answer: Ok(Reply::Lost(Some(_))),
+                ..
+            }
+        )
 }
 
 /// Applies the scenario's mutant to a SWAP at its node.

@@ -1,6 +1,7 @@
 //! Scenarios in which a lease is handed over.
 
-use crate::properties::Seen;
+use crate::changes::{B, CARRY, HANDOVER, OVERLAP};
+use crate::properties::{Claim, Seen};
 use crate::scenario::{Change, Scenario};
 use crate::scenarios::{BASE, each_holds};
 
@@ -97,7 +98,33 @@ pub(crate) const HANDED_HANDOVER: Scenario = Scenario {
         Seen::Adopted,
     ],
     attempts: [1, 1],
-    ..crate::changes::CARRY
+    ..CARRY
+};
+
+/// In a joint view, a second adoption overtakes the requests that undo the first.
+pub(crate) const ADOPTED_AGAIN: Scenario = Scenario {
+    name: "an adoption repeated in a joint view",
+    hands: true,
+    abandons: true,
+    late: 1,
+    horizon: 0,
+    joint: Some(B),
+    coordinators: &[],
+    claims: Claim::ADOPTION,
+    coverage: &[Seen::GrantedJoint, Seen::Contended, Seen::Adopted],
+    ..HANDOVER
+};
+
+/// The nodes that are in both groups of a joint view can grant an adoption by themselves.
+pub(crate) const ADOPTED_IN_OVERLAP: Scenario = Scenario {
+    name: "an adoption where groups overlap",
+    hands: true,
+    attempts: [1, 1],
+    horizon: 0,
+    slow: 0,
+    claims: Claim::ADOPTION,
+    coverage: &[Seen::GrantedJoint, Seen::Adopted],
+    ..OVERLAP
 };
 
 const SEEN: &[Seen] = &[
@@ -116,6 +143,8 @@ each_holds! {
     a_lease_of_three_extended_and_handed_over_breaks_no_claim: HANDED_HEALS,
     a_lease_handed_over_under_two_views_breaks_no_claim: HANDED_VIEWS,
     an_adoption_undone_under_two_views_breaks_no_claim: RESTORED_VIEWS,
+    an_adoption_repeated_in_a_joint_view_breaks_no_claim: ADOPTED_AGAIN,
+    an_adoption_where_groups_overlap_breaks_no_claim: ADOPTED_IN_OVERLAP,
     #[ignore = "long: scripts/model.sh"]
     a_lease_handed_over_in_a_change_breaks_no_claim: HANDED_HANDOVER,
 }

@@ -325,7 +325,9 @@ impl Explored {
             acts.push(Act::Die(who));
         }
         let may_hand = scenario.hands && who == 0 && world.handed.is_none();
-        if may_hand && client.is_holder() {
+        // An ACQUIRE that arrives after the adoption leaves an entry until it expires (H1).
+        let must_settle = scenario.claims.contains(&Claim::Transferred) && !world.post.is_empty();
+        if may_hand && client.is_holder() && !must_settle {
             acts.push(Act::HandOver(who));
         }
         if let Some(op) = &client.op {

@@ -9,3 +9,4 @@ pub mod owner_attempt;
 pub mod permits;
 pub mod release;
 pub mod running;
+mod write_back;

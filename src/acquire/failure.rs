@@ -25,7 +25,7 @@ pub(crate) struct FailedAttempt {
     pub(crate) error: Error,
     /// The holders that blocked the attempt.
     pub(crate) conflict: Conflict,
-    /// Whether nodes reported another view, or none, so that the router's view may be outdated.
+    /// Whether the replies suggest that the router's view is outdated.
     pub(crate) is_outdated: bool,
     /// Whether timeouts may be the cause: the definite failures alone do not explain the denial.
     is_caused_by_timeouts: bool,
@@ -42,8 +42,11 @@ impl FailedAttempt {
     pub(crate) fn from_denied(lease: &Lease, denied: Denied) -> Self {
         let view_nodes = &lease.view_nodes;
         let refusals = &denied.refusals;
-        let is_outdated = refusals.iter().any(|(node, refusal)| {
-            matches!(refusal, Refusal::Stale(serving) if view_nodes.needs_refresh(*node, *serving))
+        let is_outdated = refusals.iter().any(|(node, refusal)| match refusal {
+            Refusal::Stale(serving) => view_nodes.needs_refresh(*node, *serving),
+            // A handed-over lease may be from a view that this node and the router have both missed.
+            Refusal::Gone => true,
+            _ => false,
         });
         let placement = lease.read(|lease_state| lease_state.base().placement);
         let is_caused_by_timeouts = is_caused_by_timeouts(lease, &placement, &denied);

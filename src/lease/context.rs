@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use crate::lease::restores::PendingRestores;
+use crate::lease::rollbacks::PendingRollbacks;
 use crate::lease::scheduler::Scheduler;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::runtime::random::TokenBits;
@@ -23,5 +23,5 @@ pub(crate) struct LeaseContext {
     pub(crate) confirmations: AtomicUsize,
     /// The number of single-node releases that are in flight or waiting for a retry.
     pub(crate) pending_releases: AtomicUsize,
-    pub(crate) restores: PendingRestores,
+    pub(crate) rollbacks: PendingRollbacks,
 }

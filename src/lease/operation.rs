@@ -62,10 +62,6 @@ impl Operation {
     ) -> OperationFuture {
         let mut params = lease.params();
         params.previous_token = instead_of.cloned();
-        if instead_of.is_some() {
-            let deadline = lease.view_nodes.deadline(lease.ttl, params.t0, limit);
-            lease.context.restores.resend(&lease.key, deadline);
-        }
         let attempt = Running::Attempt(Attempt::new(params));
         Self::start(attempt, lease, Arc::clone(&lease.view_nodes), limit)
     }
@@ -172,6 +168,10 @@ impl Operation {
         let reply_timeout = at.reply_timeout(ttl, now, self.limit);
         let sink = Arc::clone(self) as Arc<dyn Sink>;
         let reply = ReplyTo::new(sink, ticket(node, step, now > self.t0)).with(reply_timeout);
+        if matches!(request, Request::Swap(_)) {
+            let Lease { context, key, .. } = &*self.lease;
+            context.rollbacks.resend(key, at.handle(node), deadline);
+        }
         at.handle(node).ask(request, deadline, reply);
     }
 }

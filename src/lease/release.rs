@@ -10,7 +10,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::restores::Restore;
+use crate::lease::rollbacks::Rollback;
 use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::{Lease, Phase, ReleaseProgress};
 use crate::node::{ReplyTo, Sink};
@@ -147,7 +147,7 @@ struct PendingRelease {
     at: Arc<ViewNodes>,
     node: NodeIndex,
     owed: Mutex<ReleaseRetry>,
-    restore: Option<Arc<Restore>>,
+    rollback: Option<Arc<Rollback>>,
 }
 
 impl PendingRelease {
@@ -159,15 +159,15 @@ impl PendingRelease {
     ) -> Arc<Self> {
         let pending = &lease.context.pending_releases;
         pending.fetch_add(1, Ordering::Relaxed);
-        let restore = undo.clone().map(|request| {
-            let at = Arc::clone(at);
+        let rollback = undo.clone().map(|request| {
+            let node = Arc::clone(&at.handle(node).name);
             lease
                 .context
-                .restores
-                .add(&lease.key, Restore { at, node, request })
+                .rollbacks
+                .add(&lease.key, Rollback { node, request })
         });
         Arc::new(Self {
-            restore,
+            rollback,
             owed_to,
             lease: Arc::clone(lease),
             at: Arc::clone(at),
@@ -248,8 +248,11 @@ impl Drop for PendingRelease {
     fn drop(&mut self) {
         let pending = &self.lease.context.pending_releases;
         pending.fetch_sub(1, Ordering::Relaxed);
-        if let Some(restore) = &self.restore {
-            self.lease.context.restores.remove(&self.lease.key, restore);
+        if let Some(rollback) = &self.rollback {
+            self.lease
+                .context
+                .rollbacks
+                .remove(&self.lease.key, rollback);
         }
     }
 }

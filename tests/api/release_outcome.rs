@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use ringlock::node::{Node, ReplyTo};
-use ringlock::proto::node::message::{NodeError, NodeErrorKind, Request};
-use ringlock::{Error, Instant, Key, MemoryNode, Released, Router};
+use ringlock::proto::node::message::{IfMissing, NodeError, NodeErrorKind, Request};
+use ringlock::{Change, Error, Instant, Key, MemoryNode, Released, Router};
 use ringlock_test_support::{KEY, TEST_TIMEOUT, eventually, is_waiting, name};
 
 /// An in-memory node that answers an extend just before the release reaches it, as a connection's
@@ -20,14 +20,16 @@ struct RacingNode {
     loses_reply: AtomicBool,
     lost_reply: Mutex<Option<ReplyTo>>,
     releases: Mutex<usize>,
-    /// Whether the connection breaks after a swap is executed, so that its restore is not.
+    /// Whether the connection breaks after a swap has changed an entry, so that its rollback fails.
     breaks_in_swap: AtomicBool,
 }
 
 impl Node for RacingNode {
     fn submit(&self, request: Request, deadline: Instant, mut reply: ReplyTo) {
+        let breaks = self.breaks_in_swap.load(Ordering::Relaxed);
         match request {
             Request::Extend { .. } => *self.extend.lock() = Some((request, deadline, reply)),
+            Request::Release { .. } if breaks => reply.send(Err(reset())),
             Request::Release { .. } => {
                 let extend = self.extend.lock().take();
                 if let Some((request, deadline, reply)) = extend {
@@ -40,7 +42,11 @@ impl Node for RacingNode {
                 self.node.submit(request, deadline, reply);
                 *self.releases.lock() += 1;
             }
-            Request::Swap(ref swap) if self.breaks_in_swap.load(Ordering::Relaxed) => {
+            Request::Swap(ref swap)
+                if breaks
+                    && (swap.if_missing == IfMissing::Recreate
+                        || !self.node.locked().is_empty()) =>
+            {
                 if !swap.is_restore() {
                     self.node.submit(request, deadline, ReplyTo::nobody());
                 }
@@ -66,8 +72,12 @@ fn reset() -> NodeError {
 }
 
 async fn cluster(replicas: usize) -> (Router, Vec<Arc<RacingNode>>) {
+    cluster_of(replicas, replicas).await
+}
+
+async fn cluster_of(size: usize, replicas: usize) -> (Router, Vec<Arc<RacingNode>>) {
     let (mut builder, mut nodes) = (Router::builder().replicas(replicas), Vec::new());
-    for index in 0..replicas {
+    for index in 0..size {
         let node = Arc::new(RacingNode {
             node: MemoryNode::new(name(index)),
             extend: Mutex::default(),
@@ -123,13 +133,41 @@ async fn a_released_lease_is_not_healed() {
 async fn a_repeated_adoption_does_not_overtake_the_restore_of_a_failed_one() {
     let (router, nodes) = cluster(1).await;
     let text = router.acquire(KEY).await.unwrap().hand_over().unwrap();
-    nodes[0].breaks_in_swap.store(true, Ordering::Relaxed);
-    let failed = router.adopt(&text).await.unwrap_err();
+    adopt_twice(&router, &text, &nodes, &nodes[0]).await;
+}
+
+#[tokio::test]
+async fn a_repeated_adoption_does_not_meet_the_entry_that_a_failed_one_created() {
+    let (router, nodes) = cluster_of(2, 1).await;
+    let rebalancer = router.rebalancer();
+    let node = router.route(KEY).unwrap().owner.to_string();
+    let new_owner = nodes.iter().find(|it| it.node.name() != node).unwrap();
+    let text = router.acquire(KEY).await.unwrap().hand_over().unwrap();
+    let plan = rebalancer.plan([Change::Remove { node }]).await.unwrap();
+    let adopt = async {
+        eventually(TEST_TIMEOUT, "the joint view", || {
+            router.view().next().is_some()
+        })
+        .await;
+        adopt_twice(&router, &text, &nodes, new_owner).await;
+    };
+    tokio::select! {
+        _ = rebalancer.apply(&plan, |_| {}) => panic!("the change has ended first"),
+        () = adopt => {}
+    }
+}
+
+/// Breaks the connection to one node during an adoption, and checks that the next one succeeds.
+async fn adopt_twice(router: &Router, text: &str, nodes: &[Arc<RacingNode>], broken: &RacingNode) {
+    broken.breaks_in_swap.store(true, Ordering::Relaxed);
+    let failed = router.adopt(text).await.unwrap_err();
     assert!(matches!(failed, Error::NoQuorum { .. }), "{failed}");
-    nodes[0].breaks_in_swap.store(false, Ordering::Relaxed);
-    let mut adoption = router.adopt(&text).into_future();
+    broken.breaks_in_swap.store(false, Ordering::Relaxed);
+    let mut adoption = router.adopt(text).into_future();
     assert!(is_waiting(&mut adoption).await);
-    let (write_back, deadline, reply) = nodes[0].extend.lock().take().unwrap();
-    nodes[0].node.submit(write_back, deadline, reply);
+    for node in nodes {
+        let (write_back, deadline, reply) = node.extend.lock().take().unwrap();
+        node.node.submit(write_back, deadline, reply);
+    }
     assert_eq!(adoption.await.unwrap().loss(), None);
 }

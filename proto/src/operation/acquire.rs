@@ -30,6 +30,7 @@ pub use crate::operation::acquire_terms::{
 };
 use crate::operation::known::Known;
 use crate::operation::machine::{Effects, Event, Machine, Refusal, Step};
+use crate::operation::write_back::WriteBack;
 use crate::quorum::{Placement, Voter, VoterSet};
 use crate::time::{Instant, valid_until};
 use ringlock_ring::NodeIndex;
@@ -67,16 +68,6 @@ enum Stage {
     /// The lease was granted with this counter value.
     Granted(u64),
     Denied,
-}
-
-/// The state of a write-back, which raises low counters until a majority shares one value. Every
-/// later grant of the key then gets a higher value (G5).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct WriteBack {
-    to: u64,
-    asked: VoterSet,
-    raised: VoterSet,
-    denied: VoterSet,
 }
 
 type AttemptEffects = Effects<Result<Grant, Denied>>;
@@ -121,7 +112,7 @@ impl Attempt {
     fn start(&mut self, probes: Vec<NodeIndex>) -> AttemptEffects {
         // G2: in a joint view, ask the old group first. Otherwise a contender could take the key on
         // the new replicas and keep the current holder from moving its lease there.
-        self.asked = self.params.placement.groups().next().unwrap_or_default();
+        self.asked = self.params.old_group();
         self.pending_probes = probes.len();
         Effects {
             send: Some((Step::Main, self.asked)),
@@ -269,9 +260,8 @@ impl Attempt {
     /// Asks the new group of a joint placement once the old one has granted.
     fn ask_new_group(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
-        let old = placement.groups().next().unwrap_or_default();
         let unasked = placement.voters().minus(self.asked);
-        let is_old_won = self.granted.has_majority_of(old);
+        let is_old_won = self.granted.has_majority_of(self.params.old_group());
         if unasked.is_empty() || !is_old_won {
             return Effects::default();
         }
@@ -320,12 +310,7 @@ impl Attempt {
     fn write_back(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
         let (highest, is_adoption) = (self.highest_counter(), self.params.is_adoption());
-        let write_back = self.write_back.get_or_insert(WriteBack {
-            to: highest,
-            asked: VoterSet::NONE,
-            raised: VoterSet::NONE,
-            denied: VoterSet::NONE,
-        });
+        let write_back = self.write_back.get_or_insert(WriteBack::new(highest));
         let is_low = |&voter: &Voter| {
             let counter = self.counters[voter.get()];
             counter < write_back.to || is_adoption && counter == write_back.to
@@ -405,7 +390,14 @@ impl Attempt {
                 .write_back
                 .is_some_and(|write_back| write_back.to == counter),
         };
+        // H2: a node that keeps the previous token cannot be healed until that entry expires.
+        let unasked = self.params.placement.voters().minus(self.asked);
+        let send = (self.params.is_adoption() && !unasked.is_empty()).then(|| {
+            self.asked = self.params.placement.voters();
+            (Step::Main, unasked)
+        });
         Effects {
+            send,
             acknowledged: known.seen,
             vouching: known.vouching,
             outcome: Some(Ok(grant)),
@@ -506,16 +498,19 @@ impl Machine for Attempt {
         }
     }
 
-    /// Returns the SWAP that restores the previous token after a failed adoption, so that the lease
-    /// can be adopted again (H5).
+    /// Returns the request that rolls back a failed adoption. It normally restores the previous
+    /// token, so that the lease can be adopted again (H5).
     ///
-    /// Returns `None` if this attempt may have created the entry, because restoring it could revive
-    /// the lease after another client has held the key. Also returns `None` if too few nodes still
-    /// had the lease for any adoption to succeed.
+    /// An entry that this attempt may have created is released, because restoring it could revive
+    /// the lease after another client has held the key. So is every entry if the old group has lost
+    /// the lease. The new group proves no loss: it may have the entries of a failed adoption.
     fn undo(&self, to: Voter) -> Option<Request> {
-        let is_proved = !self.creating.contains(to);
-        let is_lost = self.params.placement.is_blocked_by(self.busy);
-        (is_proved && !is_lost).then(|| self.params.restore_request())?
+        let (restore, old) = (self.params.restore_request()?, self.params.old_group());
+        if old.minus(self.busy).has_majority_of(old) && !self.creating.contains(to) {
+            return Some(restore);
+        }
+        let (key, token) = (self.params.key.clone(), self.params.token.clone());
+        Some(Request::Release { key, token })
     }
 
     fn placement(&self) -> &Placement {
@@ -1014,9 +1009,10 @@ mod tests {
         let _ = attempt.on(T0, T0, Event::Start { probes: Vec::new() });
         let undo = |attempt: &Attempt, node| {
             let undo = attempt.undo(placement.voter(NodeIndex::new(node)).unwrap());
-            undo.map(|undo| match undo {
+            undo.and_then(|undo| match undo {
+                Request::Release { .. } => None,
                 Request::Swap(swap) if swap.if_missing == IfMissing::Report => {
-                    (swap.from, swap.token)
+                    Some((swap.from, swap.token))
                 }
                 other => panic!("{other:?}"),
             })

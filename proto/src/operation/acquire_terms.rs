@@ -8,7 +8,7 @@ use crate::lease::{FenceBlock, Key, Token, Ttl};
 use crate::node::message::{Answer, IfMissing, Reply, Request, Swap, ViewId};
 use crate::operation::known::Known;
 use crate::operation::machine::Refusal;
-use crate::quorum::{Placement, Voter};
+use crate::quorum::{Placement, Voter, VoterSet};
 use crate::time::Instant;
 
 /// The input of an attempt.
@@ -35,13 +35,18 @@ pub struct AcquireParams {
 }
 
 impl AcquireParams {
+    /// Returns the old group of a joint placement, or the only group of a stable one.
+    #[inline]
+    pub(super) fn old_group(&self) -> VoterSet {
+        self.placement.groups().next().unwrap_or_default()
+    }
+
     /// Returns true if an adoption may create a missing entry on the node `to` (H2).
     ///
     /// The old group must prove that the lease is still held. The lease may not have been carried
     /// over to the new group yet.
     pub(super) fn may_create_on(&self, to: Voter) -> bool {
-        let old = self.placement.groups().next().unwrap_or_default();
-        self.is_adoption() && !old.contains(to)
+        self.is_adoption() && !self.old_group().contains(to)
     }
 
     /// Returns true if the attempt adopts a lease. SWAP keeps an entry's expiry, so that a failed

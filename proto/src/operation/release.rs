@@ -162,6 +162,7 @@ impl ReleaseRetry {
             Ok(_) => self
                 .undo
                 .take()
+                .filter(|undo| !matches!(**undo, Request::Release { .. }))
                 .map_or(ReleaseStep::Nothing, |_| ReleaseStep::Now),
             Err(_) if now >= self.until => ReleaseStep::TooLate,
             Err(_) => {
