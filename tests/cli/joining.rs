@@ -168,3 +168,26 @@ fn set_user(url: &str, rules: &[&str]) {
         .exec(&mut admin)
         .unwrap();
 }
+
+#[test]
+fn a_printed_url_is_said_to_lack_its_credentials() {
+    let servers = [(); 2].map(|()| RedisServer::start_on_tcp(&["--requirepass", "pw"]));
+    let urls = servers
+        .each_ref()
+        .map(|(_, port)| format!("redis://:pw@127.0.0.1:{port}"));
+    let testbed = Testbed::from_servers(servers.map(|(server, _)| server).into(), 1);
+    let times = "max_ttl = \"1s\"\nview_lease = \"1s\"";
+    testbed.configure(&urls[..1], 1, times);
+    assert_eq!(testbed.run(&["init", "--now"]).code, 0);
+    let plan = format!("ringlock plan add b --url {} --out plan.json", urls[1]);
+    for command in [&*plan, "ringlock apply plan.json"] {
+        let run = testbed.shell(command);
+        assert!(run.stdout.contains("shown without credentials"), "{run:?}");
+    }
+    testbed.configure(&[urls[0].clone(), urls[1].replace(":pw@", "")], 1, times);
+    let (status, _) = testbed.both(&["status"], 4);
+    assert!(
+        status.contains("can keep new processes from connecting"),
+        "{status}"
+    );
+}

@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::cluster::{key_prefix, shutdown_advice};
 use crate::connection::connect;
 use crate::interrupts::Interrupts;
-use crate::node_text::NodeText;
+use crate::node_text::{CREDENTIALS_NOTE, NodeText};
 use crate::output::{Exit, Failure, HOW_TO_EMPTY, Output, span};
 use crate::progress::ProgressReporter;
 
@@ -179,6 +179,9 @@ fn human(reported: &ChangeReport) -> String {
     if !reported.differences.is_empty() {
         let differences = reported.differences.join("; ");
         text += &format!("\nnext: update the configuration of every router: {differences}");
+        if !reported.missing_nodes.is_empty() {
+            text += &format!("\nnote: {CREDENTIALS_NOTE}");
+        }
         for node in &reported.missing_nodes {
             text += &format!("\n\n{}", node.trim_end());
         }

@@ -5,6 +5,10 @@ use std::fmt;
 use ringlock::proto::membership::topology::Node;
 use serde_json::Value;
 
+/// Accompanies every address that is printed for use in a configuration file.
+pub(crate) const CREDENTIALS_NOTE: &str =
+    "urls are shown without credentials: add those that the server needs";
+
 /// A node to print as TOML. Strings use JSON escaping, which TOML accepts.
 #[derive(Debug, Default)]
 pub(crate) struct NodeText<'a> {

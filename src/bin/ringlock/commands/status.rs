@@ -172,11 +172,8 @@ pub(crate) async fn run(
         },
     });
     let mut service = availability(&snapshot, &nodes);
-    if is_split(&snapshot) {
-        service.summary +=
-            "; the servers belong to more than one cluster, so a key can have two holders";
-    } else if shortfall.is_some() {
-        service.summary += "; a router with this configuration cannot connect";
+    if let Some(caveat) = caveat(&snapshot, &nodes, shortfall.is_some()) {
+        service.summary += &format!("; {caveat}");
     }
     let meaning = service.human();
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);
@@ -250,6 +247,27 @@ fn availability(snapshot: &ClusterSnapshot<'_>, nodes: &[Node]) -> Availability 
             outages: Vec::new(),
         },
     }
+}
+
+/// Returns a problem that the share of available keys does not show.
+fn caveat(
+    snapshot: &ClusterSnapshot<'_>,
+    nodes: &[Node],
+    has_shortfall: bool,
+) -> Option<&'static str> {
+    if is_split(snapshot) {
+        return Some("the servers belong to more than one cluster, so a key can have two holders");
+    }
+    if has_shortfall {
+        return Some("a router with this configuration cannot connect");
+    }
+    let view = snapshot.view.as_ref()?;
+    let is_denied =
+        |node: &Node| node.state == State::Denied && view.index_of(&node.node).is_some();
+    nodes
+        .iter()
+        .any(is_denied)
+        .then_some("a member that denies access can keep new processes from connecting")
 }
 
 /// Returns the differences between `config` and the view that can give a key two holders.

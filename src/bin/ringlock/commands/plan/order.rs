@@ -2,6 +2,8 @@
 
 use ringlock::proto::membership::change_order::ChangeOrder;
 
+use crate::node_text::CREDENTIALS_NOTE;
+
 const RESTART: &str =
     "restart every process with that setting: one without it would lose its leases";
 
@@ -29,5 +31,14 @@ pub(super) fn numbered(order: &ChangeOrder, apply: &str) -> String {
         .chain(order.last.iter().cloned());
     let lines = (1..).zip(steps);
     let lines = lines.map(|(number, step)| format!("  {number}. {step}\n"));
-    format!("safe order\n{}", lines.collect::<String>())
+    let mut text = format!("safe order\n{}", lines.collect::<String>());
+    if order
+        .before
+        .iter()
+        .chain(&order.after)
+        .any(|edit| edit.contains("url = "))
+    {
+        text += &format!("note: {CREDENTIALS_NOTE}\n");
+    }
+    text
 }
