@@ -355,16 +355,18 @@ impl Router {
     /// never shortens the lock on the servers.
     ///
     /// If several callers adopt the same lease, at most one succeeds. Of two callers exactly one
-    /// succeeds, provided that all nodes respond and no membership change is in progress. The call
-    /// makes a single attempt by default. With [`wait`](Acquire::wait), it retries while too few
-    /// nodes respond.
+    /// succeeds, provided that every replica responds and has the lease, and no membership change
+    /// is in progress. The call makes a single attempt by default. With [`wait`](Acquire::wait), it
+    /// retries while too few nodes respond.
     ///
     /// # Errors
     /// - [`Error::Lost`]: another client holds the key, or the lease ended before it was adopted.
     /// - [`Error::HandedOver`]: `text` is not a serialized lease.
     /// - The other errors of [`try_acquire`](Self::try_acquire). After [`Error::NoQuorum`], `text`
     ///   can be used again until the lease expires. Use the same router: another may get
-    ///   [`Error::Lost`] until this one has reached the nodes and undone its attempt.
+    ///   [`Error::Lost`] until this one has reached the nodes and undone its attempt. If the
+    ///   network delivers that attempt only after a reconnect, the key can stay locked until it
+    ///   expires, and every retry then gets [`Error::Lost`].
     pub fn adopt(&self, text: &str) -> Acquire {
         Acquire::adopt(Arc::clone(&self.leases), text)
     }

@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use ringlock::node::Node;
 use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
+use ringlock::node::{Node, ReplyTo};
 use ringlock::proto::lease::{Key, Token, Ttl};
-use ringlock::proto::node::message::{Answer, Ballot, FenceCounterId, IfMissing, Reply, Request};
+use ringlock::proto::node::message::{
+    Answer, Ballot, FenceCounterId, IfMissing, Reply, Request, Swap,
+};
 use ringlock::{Init, NodeError, NodeErrorKind, Released, Router};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{
@@ -570,6 +572,44 @@ async fn no_acquire_is_sent_again_behind_its_release() {
             assert!(!left, "{edition:?}: an entry that nobody releases");
         }
     }
+}
+
+/// Returns a SWAP of the key `k`. A `count` of 0 makes it a restore.
+fn swap(from: u128, to: u128, count: u16) -> Request {
+    Request::Swap(Box::new(Swap {
+        view: VIEW,
+        key: Key::new("k").unwrap(),
+        from: Token::new(from, None),
+        token: Token::new(to, None),
+        ttl: Ttl::new(LONG, LONG).unwrap(),
+        slot: FenceCounterId::SINGLE,
+        floor: 0,
+        count,
+        if_missing: IfMissing::Report,
+    }))
+}
+
+#[tokio::test]
+async fn a_swap_and_a_restore_keep_their_order_after_a_script_flush() {
+    let server = RedisServer::start();
+    drop(serving(&server.url(), RedisOptions::default()).await);
+    let flushed = async || {
+        let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
+        ask(&node, acquire("k", 1), LONG).await.unwrap();
+        run(&mut server.client(), &["SCRIPT FLUSH"]);
+        node
+    };
+    let (node, inbox) = (flushed().await, Inbox::new(2));
+    node.submit(swap(1, 2, 1), now() + LONG, inbox.slot(0));
+    node.submit(swap(2, 1, 0), now() + LONG, inbox.slot(1));
+    assert!(inbox.all(LONG).await[0].as_ref().unwrap_err().is_unsent());
+
+    let swapped = ask(&node, swap(1, 3, 1), LONG).await;
+    assert!(matches!(swapped, Ok(Reply::Granted { .. })), "{swapped:?}");
+    let node = flushed().await;
+    node.submit(swap(3, 1, 0), now() + LONG, ReplyTo::nobody());
+    let swapped = ask(&node, swap(1, 4, 1), LONG).await;
+    assert!(matches!(swapped, Ok(Reply::Granted { .. })), "{swapped:?}");
 }
 
 /// Routers notice nothing: sharded and by quorum.

@@ -62,10 +62,15 @@ pub(crate) fn without_released<'a>(
 }
 
 pub(crate) fn makes_entries(request: &Request) -> bool {
-    request.acquirer().is_some() || matches!(request, Request::Extend { .. })
+    match request {
+        Request::Swap(swap) => !swap.is_restore(),
+        Request::Extend { .. } => true,
+        _ => request.acquirer().is_some(),
+    }
 }
 
-/// Whether one of the groups `later` releases the entry of `request`.
+/// Whether one of the groups `later` releases the entry of `request`, or restores its previous token
+/// (H5).
 pub(crate) fn is_released<'a>(
     request: &Request,
     later: impl Iterator<Item = &'a CommandGroup>,
@@ -81,7 +86,10 @@ pub(crate) fn is_released<'a>(
         token: token.clone(),
     };
     let mut requests = later.flat_map(|group| &group.requests);
-    requests.any(|pending| pending.request == own)
+    requests.any(|pending| match &pending.request {
+        Request::Swap(swap) => swap.is_restore() && swap.key == *key && swap.from == *token,
+        other => *other == own,
+    })
 }
 
 pub(crate) fn overtaken() -> NodeError {
