@@ -14,4 +14,5 @@ mod quarantine;
 mod readers;
 pub(crate) mod request;
 pub(crate) mod scripts;
+pub(crate) mod silence;
 pub(crate) mod stamp;

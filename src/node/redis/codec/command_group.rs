@@ -1,21 +1,18 @@
 //! Commands of one kind, sent and answered together.
 
 use std::mem::discriminant;
-use std::time::Duration;
 
 use smallvec::SmallVec;
 
 use crate::node::redis::codec::capabilities::{Capabilities, DeleteIf};
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::codec::scripts::{Script, unpacked};
+use crate::node::redis::codec::silence::{SILENCE_TIMEOUT, Silence};
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{MAX_REPLY, Malformed, reply_len};
 use crate::proto::lease::{Holder, Mode, Permit};
 use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
-
-/// A connection that owes a reply and completes none for this long is closed (C7).
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Commands of one kind, answered together.
 #[derive(Debug)]
@@ -214,14 +211,14 @@ impl CommandGroup {
         self.due
     }
 
-    /// Fails the requests that have timed out; their replies will be discarded. The server last
-    /// replied at `heard_at`. Returns true if the connection is stuck.
-    pub(crate) fn expire(&mut self, now: Instant, heard_at: Instant) -> bool {
-        self.given_up = self.given_up.max(heard_at + SILENCE_TIMEOUT);
+    /// Fails the requests that have timed out; their replies will be discarded. Returns true if the
+    /// connection is stuck.
+    pub(crate) fn expire(&mut self, now: Instant, silence: Silence) -> bool {
+        self.given_up = self.given_up.max(silence.closes_at());
         if now >= self.due {
             self.due = self.given_up;
             for pending in &mut self.requests {
-                if pending.is_awaited(now, heard_at) {
+                if pending.is_awaited(now, silence.heard_at()) {
                     self.due = self.due.min(pending.deadline);
                 } else if !pending.reply.is_nobody() {
                     pending.expire();

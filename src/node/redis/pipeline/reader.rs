@@ -18,7 +18,7 @@
 //!   so that its late replies are not taken for those of the next group.
 //! - Groups are completed in that order. Only clock readings and identity checks pass held groups.
 //! - When the connection ends, every incomplete group fails, including the held ones (C7).
-//! - Time in which this process was stalled does not count as silence of the server.
+//! - A stall of this process does not count as silence of the server; see [`Silence`].
 //!
 //! # Locking
 //!
@@ -39,6 +39,7 @@ use crate::clock;
 use crate::node::redis::codec::capabilities::Dialect;
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::request::{Completions, closed, deliver};
+use crate::node::redis::codec::silence::Silence;
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::clock_monitor::{ClockCheck, ClockMonitor};
@@ -88,8 +89,7 @@ pub(crate) struct ConnectionReader<'a> {
     recheck_at: Instant,
     /// When to free the buffers of a burst.
     shrink_at: Option<Instant>,
-    /// When the server last replied, moved forward by the stalls of this process since.
-    heard_at: Instant,
+    silence: Silence,
     /// Groups that await replies, oldest first. The newest may still be with the writer.
     in_flight: VecDeque<CommandGroup>,
     inbox: Inbox,
@@ -180,7 +180,7 @@ impl<'a> ConnectionReader<'a> {
             count: Count::default(),
             recheck_at: clock::now() + RECHECK_INTERVAL,
             shrink_at: None,
-            heard_at: clock::now(),
+            silence: Silence::since(clock::now()),
             in_flight: VecDeque::new(),
             inbox: Inbox::default(),
             answers: Completions::new(),
@@ -260,7 +260,7 @@ impl<'a> ConnectionReader<'a> {
                     if let Some(at) = timer_at.take() {
                         let now = clock::now();
                         let delay = self.pipeline.record_stall(at + FINAL_READ_TIMEOUT, now);
-                        self.heard_at = (self.heard_at + delay).min(now);
+                        self.silence.discount_stall(delay, now);
                     }
                     if self.expire() {
                         let message = format!("{} has stopped answering", self.address);
@@ -309,11 +309,11 @@ impl<'a> ConnectionReader<'a> {
         self.pipeline.collect_sent(&mut self.in_flight);
         // Silence counts only from the oldest request, which a stalled process sends late.
         let asked_at = self.in_flight.front().map_or(now, |oldest| oldest.sent_at);
-        self.heard_at = self.heard_at.max(asked_at);
-        self.pipeline.expire(now, self.heard_at);
+        self.silence.discount_until(asked_at);
+        self.pipeline.expire(now, self.silence.heard_at());
         let mut is_stuck = false;
         for group in self.trust.held().chain(&mut self.in_flight) {
-            is_stuck |= group.expire(now, self.heard_at);
+            is_stuck |= group.expire(now, self.silence);
         }
         // The writer refuses locks on an absent server locally, so no reply to them would ever show
         // that another process has readmitted it.
@@ -372,7 +372,7 @@ impl<'a> ConnectionReader<'a> {
         };
         // C7: after a wrong length, all later replies look like more of one incomplete reply.
         if consumed + self.inbox.scanned > already_scanned {
-            self.heard_at = now;
+            self.silence = Silence::since(now);
         }
         self.inbox.bytes.drain(..consumed);
         self.count = completion.count;

@@ -1,0 +1,71 @@
+//! Measures how long a server has not replied, without the stalls of this process (C7).
+
+use std::time::Duration;
+
+use crate::proto::time::Instant;
+
+/// A connection that owes a reply and completes none for this long is closed.
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The shortest stall that postpones the closing of a connection. A busy runtime delays every timer
+/// a little but still reads the socket. The sum of those delays would keep a dead connection open
+/// until its leases had expired.
+const LONG_STALL: Duration = Duration::from_secs(1);
+
+/// When a server last replied, moved forward by the stalls of this process since.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Silence {
+    for_requests: Instant,
+    for_connection: Instant,
+}
+
+impl Silence {
+    pub(crate) fn since(at: Instant) -> Self {
+        Self {
+            for_requests: at,
+            for_connection: at,
+        }
+    }
+
+    /// Discounts the time before `at`.
+    pub(crate) fn discount_until(&mut self, at: Instant) {
+        self.for_requests = self.for_requests.max(at);
+        self.for_connection = self.for_connection.max(at);
+    }
+
+    /// Discounts a stall of length `delay` that ended at `now`.
+    pub(crate) fn discount_stall(&mut self, delay: Duration, now: Instant) {
+        self.for_requests = (self.for_requests + delay).min(now);
+        if delay >= LONG_STALL {
+            self.for_connection = (self.for_connection + delay).min(now);
+        }
+    }
+
+    /// Returns the time from which the timeouts of requests count.
+    pub(crate) fn heard_at(self) -> Instant {
+        self.for_requests
+    }
+
+    /// Returns when the connection times out.
+    pub(crate) fn closes_at(self) -> Instant {
+        self.for_connection + SILENCE_TIMEOUT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_stall_keeps_a_silent_connection_open() {
+        let (start, total) = (Instant::default(), Duration::from_secs(2));
+        for (stalls, postponed_by) in [(100, Duration::ZERO), (1, total)] {
+            let (mut silence, each) = (Silence::since(start), total / stalls);
+            for count in 1..=stalls {
+                silence.discount_stall(each, start + each * count);
+            }
+            assert_eq!(silence.heard_at(), start + total);
+            assert_eq!(silence.closes_at(), start + SILENCE_TIMEOUT + postponed_by);
+        }
+    }
+}
