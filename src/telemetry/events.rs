@@ -284,7 +284,7 @@ pub(crate) fn mismatch(view: ViewId, differences: &str) {
 
 /// A bootstrap has used the configured topology instead of the stored one.
 pub(crate) fn stored_view_overridden(view: ViewId, differences: &str) {
-    const TEXT: &str = "the cluster was bootstrapped with this configuration instead of its stored settings; if the configuration is outdated, update it and apply the lost changes again";
+    const TEXT: &str = "the cluster was bootstrapped with this configuration instead of its stored settings (restart the routers if every address has changed); if the configuration is outdated, update it and apply the lost changes again";
     warn!(target: VIEW, event = "stored_view_overridden", %view, differences = %Plain(differences), "{TEXT}");
     notice::print_without_subscriber(&Plain(format_args!("warning: {TEXT}: {differences}")));
 }

@@ -237,7 +237,7 @@ fn readmit_failure(error: RebalanceError, router: &Router) -> Failure {
         // There is no membership change to resume or abort.
         RebalanceError::Blocked { nodes } if router.view().next().is_none() => {
             let next = if nodes.iter().all(|(_, it)| *it == Obstacle::Silent) {
-                "start it and repeat the command, or, if it is permanently lost or a force has abandoned it, run the commands that `ringlock status` prints"
+                "start it or correct what `ringlock doctor` reports, and repeat the command, or, if it is permanently lost or a force has abandoned it, run the commands that `ringlock status` prints"
             } else {
                 "correct what `ringlock status` reports for it, and repeat the command"
             };

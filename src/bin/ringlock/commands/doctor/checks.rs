@@ -197,7 +197,9 @@ fn identity(name: &str, seen: &Inspection<'_>, report: &mut Report) {
         let remedy = match check {
             "version" => "install a newer server",
             "mode" => "correct the node's url, or use another server",
-            "role" => "point the node's url at the primary",
+            "role" => {
+                "if the url has a DNS name or virtual IP, keep it and move that to the primary; otherwise use the primary's url, and for a member follow \"Changed addresses\" in the guide's chapter on changing the nodes"
+            }
             _ => {
                 "CONFIG SET maxmemory-policy noeviction (or volatile-lru), and the same in the server's configuration"
             }
