@@ -55,8 +55,8 @@ pub(crate) async fn check_members<'a>(
     }
 }
 
-/// Returns a later view that a configured node outside `view` knows. Such nodes are asked if too
-/// few `members` answer or have their data: all may have been retired since (D12).
+/// Returns a later view that a configured server outside `view` knows. Such servers are asked if too
+/// few `members` answer or have their data: all may have been retired (D12) or moved (C11) since.
 pub(crate) async fn ask_other_nodes(
     view: &View,
     members: &ClusterSnapshot<'_>,
@@ -68,6 +68,8 @@ pub(crate) async fn ask_other_nodes(
     let mut others = registry.seeds();
     let configured = others.len();
     others.retain(|other| view.index_of(&other.name).is_none());
+    let names_no_member = others.len() == configured;
+    others.extend(registry.unused_urls());
     let snapshot = ClusterSnapshot::poll_for_successor(&others, view).await;
     let served = snapshot.successor(view).await;
     let is_served = served.is_some();
@@ -79,7 +81,7 @@ pub(crate) async fn ask_other_nodes(
     let is_renamed = origin(later.cluster()) == origin(view.cluster())
         && (is_served && may_be_outdated(view, status) || prefers_stored(view, &later, status));
     // If the configuration names no member of `view`, it decides which cluster is this router's.
-    let is_own = later.cluster() == view.cluster() || is_renamed || others.len() == configured;
+    let is_own = later.cluster() == view.cluster() || is_renamed || names_no_member;
     (later.id().epoch > view.id().epoch && is_own).then_some(later)
 }
 

@@ -76,6 +76,8 @@ struct KnownNode {
     is_given: bool,
     /// The same as `node`, if the configured address differs from the view's.
     aliased: Option<Arc<AliasedNode>>,
+    /// See [`NodeRegistry::unused_urls`]. Dropped at the next view.
+    at_unused_url: Option<NodeHandle>,
     /// The nonce in the last view that listed the node.
     nonce: Option<Nonce>,
 }
@@ -92,6 +94,7 @@ impl NodeRegistry {
             address: None,
             is_given,
             aliased: None,
+            at_unused_url: None,
             nonce: None,
         };
         let mut nodes: BTreeMap<String, KnownNode> = given
@@ -215,6 +218,28 @@ impl NodeRegistry {
         })
     }
 
+    /// Returns a connection to each configured URL that the router has left for a view's address.
+    /// It has its own name, so that its server is neither counted nor reported as the node.
+    pub(crate) fn unused_urls(&self) -> Vec<NodeHandle> {
+        let Contents { config, known, .. } = &mut *self.0.lock();
+        let connect = |(name, known): (&String, &mut KnownNode)| {
+            let in_use = NodeConfig::new(name, known.node.address());
+            let entry = config
+                .entry_at_other_address(&in_use)
+                .filter(|_| !known.is_given)?;
+            if known.at_unused_url.is_none() {
+                let mut entry = entry.clone().durable(false);
+                entry.name += " (configured url)";
+                known.at_unused_url = Some(NodeHandle {
+                    node: create_node(config, &entry).ok()?,
+                    ..known.handle(&entry.name)
+                });
+            }
+            known.at_unused_url.clone()
+        };
+        known.iter_mut().filter_map(connect).collect()
+    }
+
     /// Returns the nodes that the configuration lists.
     pub(crate) fn seeds(&self) -> Vec<NodeHandle> {
         let contents = self.0.lock();
@@ -299,6 +324,7 @@ impl NodeRegistry {
             address: Some(address.into()),
             is_given: false,
             aliased: None,
+            at_unused_url: None,
             nonce: nonce.cloned(),
         };
         let handle = known.handle(name);
@@ -331,6 +357,7 @@ impl NodeRegistry {
             meter: NodeMeter::new(&node.name),
             is_given: false,
             aliased: None,
+            at_unused_url: None,
             nonce: None,
         };
         let handle = known.handle(&node.name);
@@ -349,6 +376,7 @@ impl NodeRegistry {
         } = &mut *contents;
         let is_wanted = |name: &str| view.index_of(name).is_some() || config.named(name).is_some();
         nodes.retain(|name, known| {
+            known.at_unused_url = None;
             if view.index_of(name).is_none() {
                 known.meter.left();
             }
@@ -358,8 +386,10 @@ impl NodeRegistry {
 
     /// Closes every node.
     pub(crate) fn close(&self) {
-        let contents = self.0.lock();
-        contents.known.values().for_each(|known| known.node.close());
+        for known in self.0.lock().known.values_mut() {
+            known.node.close();
+            known.at_unused_url = None;
+        }
     }
 }
 

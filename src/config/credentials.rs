@@ -79,6 +79,15 @@ impl Config {
             .find(|it| it.name != node.name)
     }
 
+    /// Returns the entry of `node`, if it has another server address.
+    pub(crate) fn entry_at_other_address(&self, node: &NodeConfig) -> Option<&NodeConfig> {
+        #[cfg(feature = "redis")]
+        let differs = |entry: &&NodeConfig| parsed(entry).is_some() && !at_address_of(node)(entry);
+        #[cfg(not(feature = "redis"))]
+        let differs = |_: &&NodeConfig| false;
+        self.named(&node.name).filter(differs)
+    }
+
     /// Returns the settings for reaching `entry` like a member that is listed only by its address,
     /// which can fall back on inherited credentials.
     pub(crate) fn with_inherited_credentials(&self, entry: &NodeConfig) -> (Self, NodeConfig) {

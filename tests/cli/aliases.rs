@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ringlock::rebalancer::RebalanceError;
 use ringlock::{Config, Router};
-use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT, eventually};
 
 use crate::membership::SHORT;
 use crate::missed_changes::FORCE;
@@ -301,4 +301,41 @@ fn an_old_copy_is_not_bootstrapped_while_the_views_address_refuses_the_process()
     set_password("");
     testbed.configure(&testbed.urls(), 1, SHORT);
     assert_eq!(testbed.epoch(), epoch);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_that_followed_a_move_finds_the_cluster_back_at_its_configured_address() {
+    let testbed = Testbed::short(1, 1, 1);
+    let urls = testbed.urls();
+    let router = Router::connect(Config::load(testbed.file()).unwrap())
+        .await
+        .unwrap();
+    let target = Target::new(testbed.servers[0].socket());
+    let other = Proxy::on(
+        testbed.folder.path().join("other"),
+        target.clone(),
+        Mode::Pass,
+    );
+    change(&testbed, &format!("move a --url {}", other.url()));
+    eventually(TEST_TIMEOUT, "the move", || {
+        router.view().topology().nodes[0].address == other.url()
+    })
+    .await;
+
+    other.set(Mode::Cut);
+    change(&testbed, &format!("move a --url {}", urls[0]));
+    let empty = RedisServer::start();
+    target.set(empty.socket());
+    other.set(Mode::Pass);
+    let _guard = router
+        .acquire("k")
+        .keep_alive()
+        .wait(TEST_TIMEOUT)
+        .await
+        .unwrap();
+    assert_eq!(
+        router.view().topology().nodes[0].address,
+        urls[0],
+        "a second cluster"
+    );
 }
