@@ -69,7 +69,7 @@ pub(crate) async fn ask_other_nodes(
     let configured = others.len();
     others.retain(|other| view.index_of(&other.name).is_none());
     let names_no_member = others.len() == configured;
-    others.extend(registry.unused_urls());
+    others.extend(registry.unused_urls(view));
     let snapshot = ClusterSnapshot::poll_for_successor(&others, view).await;
     let served = snapshot.successor(view).await;
     let is_served = served.is_some();

@@ -218,21 +218,22 @@ impl NodeRegistry {
         })
     }
 
-    /// Returns a connection to each configured URL that the router has left for a view's address.
-    /// It has its own name, so that its server is neither counted nor reported as the node.
-    pub(crate) fn unused_urls(&self) -> Vec<NodeHandle> {
+    /// Returns a connection to the configured URL of each member of `view` that the router reaches
+    /// at another address.
+    pub(crate) fn unused_urls(&self, view: &View) -> Vec<NodeHandle> {
         let Contents { config, known, .. } = &mut *self.0.lock();
         let connect = |(name, known): (&String, &mut KnownNode)| {
             let in_use = NodeConfig::new(name, known.node.address());
             let entry = config
                 .entry_at_other_address(&in_use)
-                .filter(|_| !known.is_given)?;
+                .filter(|_| !known.is_given && view.index_of(name).is_some())?;
             if known.at_unused_url.is_none() {
                 let mut entry = entry.clone().durable(false);
+                // The connection labels events and metrics by name.
                 entry.name += " (configured url)";
                 known.at_unused_url = Some(NodeHandle {
                     node: create_node(config, &entry).ok()?,
-                    ..known.handle(&entry.name)
+                    ..known.handle(name)
                 });
             }
             known.at_unused_url.clone()

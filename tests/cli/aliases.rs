@@ -305,7 +305,29 @@ fn an_old_copy_is_not_bootstrapped_while_the_views_address_refuses_the_process()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_router_that_followed_a_move_finds_the_cluster_back_at_its_configured_address() {
-    let testbed = Testbed::short(1, 1, 1);
+    follows_the_return(|testbed| {
+        change(
+            testbed,
+            &format!("move a --url {}", testbed.servers[0].url()),
+        );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_that_followed_a_move_finds_a_bootstrap_at_its_configured_address() {
+    follows_the_return(|testbed| {
+        save(&testbed.servers[0]);
+        testbed.servers[0].restart();
+        succeed(testbed, "ringlock readmit --wait");
+    })
+    .await;
+}
+
+/// Moves the only node, and closes its new address during `move_back`. An empty server then starts
+/// there, which the router must not bootstrap.
+async fn follows_the_return(move_back: impl FnOnce(&mut Testbed)) {
+    let mut testbed = Testbed::short(1, 1, 1);
     let urls = testbed.urls();
     let router = Router::connect(Config::load(testbed.file()).unwrap())
         .await
@@ -323,7 +345,7 @@ async fn a_router_that_followed_a_move_finds_the_cluster_back_at_its_configured_
     .await;
 
     other.set(Mode::Cut);
-    change(&testbed, &format!("move a --url {}", urls[0]));
+    move_back(&mut testbed);
     let empty = RedisServer::start();
     target.set(empty.socket());
     other.set(Mode::Pass);
