@@ -161,6 +161,7 @@ fn the_configuration_after_a_change_is_printed_whole() {
 #[test]
 fn no_max_ttl_is_planned_below_the_configured_ttl() {
     let testbed = Testbed::short(1, 1, 1);
+    testbed.amend("node_timeout = \"500ms\"\n", "");
     let run = testbed.run(&["plan", "max-ttl", "900ms"]);
     assert_eq!((run.code, &*run.stdout), (2, ""), "{run:?}");
     for part in ["router.ttl is 1s", "ttl = \"900ms\""] {

@@ -35,9 +35,7 @@ impl Scene {
         // A single owner must be back before its leases end.
         let ttl = if replicas == 1 && is_durable { 10 } else { 3 };
         // Under a shorter view lease, the looks of all these routers crowd other tests out.
-        let times = format!(
-            "ttl = \"{ttl}s\"\nmax_ttl = \"{ttl}s\"\nview_lease = \"3s\"\nnode_timeout = \"500ms\""
-        );
+        let times = format!("ttl = \"{ttl}s\"\nmax_ttl = \"{ttl}s\"\nview_lease = \"3s\"");
         let node = format!("[[node]]\ndurable = {is_durable}");
         let text = text.replace("ttl = \"1s\"", &times);
         std::fs::write(testbed.file(), text.replace("[[node]]", &node)).unwrap();

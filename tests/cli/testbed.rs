@@ -80,9 +80,10 @@ impl Testbed {
 
     /// Writes the configuration; `more` is appended to `[router]`.
     pub(crate) fn configure(&self, urls: &[String], replicas: usize, more: &str) {
+        // The default node timeout for this TTL is 50 ms, which parallel tests can exceed.
         let mut text = format!(
             "[router]\nreplicas = {replicas}\ninit = \"now\"\nttl = \"1s\"\n\
-             connect_timeout = \"1s\"\n{more}\n"
+             connect_timeout = \"1s\"\nnode_timeout = \"500ms\"\n{more}\n"
         );
         for (index, url) in urls.iter().enumerate() {
             text += &format!("[[node]]\nname = \"{}\"\nurl = \"{url}\"\n", name(index));
