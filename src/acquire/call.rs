@@ -30,11 +30,11 @@ use std::sync::Arc;
 use tokio::task::coop;
 
 use crate::acquire::Acquire;
-use crate::acquire::failure::{FailedAttempt, to_adoption_error};
+use crate::acquire::failure::FailedAttempt;
 use crate::acquire::fifo::Waiter;
 use crate::acquire::retry::Limits;
 use crate::clock;
-use crate::error::Error;
+use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::queue::Blocker;
@@ -134,7 +134,11 @@ impl AcquireCall<'_> {
     /// Returns true if the call must not wait behind other local callers. An adoption must not,
     /// because those callers are waiting for the very lease that it adopts.
     pub(super) fn bypasses_queue(&self) -> bool {
-        self.call.retry.is_one_try() || self.call.rare().previous_token.is_some()
+        self.call.retry.is_one_try() || self.is_adoption()
+    }
+
+    fn is_adoption(&self) -> bool {
+        self.call.rare().previous_token.is_some()
     }
 
     /// Converts the local queue's result into a turn, or into the call's error.
@@ -155,13 +159,17 @@ impl AcquireCall<'_> {
             // B12: `check` ends an expired lease. Otherwise a guard that nobody drops would make a
             // free key appear contended.
             Blocker::Holder(lease) if lease.check(now).is_some() => return Ok(None),
+            Blocker::Holder(_) if self.is_adoption() => Error::Lost {
+                key: self.key.clone(),
+                reason: Loss::TakenOver,
+            },
             Blocker::Holder(lease) => Error::Contended {
                 key: self.key.clone(),
                 holder: Some(lease.token.holder()),
                 remaining: Some(lease.read(LeaseState::valid_until).saturating_since(now)),
             },
         };
-        Err(self.give_up(0, self.map_adoption_error(busy)))
+        Err(self.give_up(0, busy))
     }
 
     /// Takes over the idle lease that the previous turn left (I1). Releases an unsuitable lease, so
@@ -172,7 +180,7 @@ impl AcquireCall<'_> {
         let rare = self.call.rare();
         // Queues are indexed by hash, so the lease could be another key's. A minimum hold time or
         // grace period needs longer-lived entries (R5), and an adoption needs a SWAP (H2).
-        if idle.key != *self.key || rare.has_reserve() || rare.previous_token.is_some() {
+        if idle.key != *self.key || rare.has_reserve() || self.is_adoption() {
             idle.end_idle();
             return None;
         }
@@ -252,6 +260,11 @@ impl AcquireCall<'_> {
             attempt.await
         };
         match outcome {
+            Some(Err(denied)) if self.is_adoption() => {
+                let failed = FailedAttempt::from_denied_adoption(&lease, denied);
+                events::refused(&lease.key, &failed.error);
+                Err(Box::new(failed))
+            }
             Some(outcome) => record_outcome(lease, outcome),
             None => Err(Box::new(FailedAttempt::runtime_stopped(&lease))),
         }
@@ -311,18 +324,12 @@ impl AcquireCall<'_> {
                     Some(before) if failed.is_less_specific(&limits) => before,
                     _ => failed.error,
                 };
-                if let Some(ticket) = turn {
+                // An adoption's error does not tell other callers why the key is unavailable.
+                if let Some(ticket) = turn
+                    && !self.is_adoption()
+                {
                     ticket.failed(&error);
                 }
-                // H5: a retried adoption may be blocked by entries that its previous attempt has
-                // not swapped back yet. Reporting the lease as lost would end the retries too
-                // early.
-                let may_be_own = attempts > 1 && error.is_contention();
-                let error = if may_be_own {
-                    error
-                } else {
-                    self.map_adoption_error(error)
-                };
                 let (view_nodes, conflict) = (&failed.view_nodes, &failed.conflict);
                 // W2: a writer that first meets readers retries at once, to set its intent. Until
                 // then, new readers are admitted and could starve the writer.
@@ -339,7 +346,7 @@ impl AcquireCall<'_> {
                 };
                 if !goes_on {
                     events::attempts(attempts);
-                    return Err(self.give_up(attempts, self.map_adoption_error(error)));
+                    return Err(self.give_up(attempts, error));
                 }
                 before = Some(error);
                 attempts += 1;
@@ -388,6 +395,9 @@ impl AcquireCall<'_> {
     /// cuts its own attempt short. A waiting caller without a turn has reached its deadline behind
     /// a lease that had ended by then.
     fn error_while_queued(&self, turn: &Turn, attempted_at: Instant) -> Option<Error> {
+        if self.is_adoption() {
+            return None;
+        }
         let is_early = self.limits.deadline.is_none_or(|end| attempted_at < end);
         match turn {
             Some(ticket) => {
@@ -422,14 +432,6 @@ impl AcquireCall<'_> {
         }
     }
 
-    /// Translates `error` if the call is an adoption: the lease is lost if others hold the key.
-    fn map_adoption_error(&self, error: Error) -> Error {
-        match self.call.rare().previous_token {
-            Some(_) => to_adoption_error(error),
-            None => error,
-        }
-    }
-
     /// Returns the call's final error, given the number of attempts and the `last` error.
     pub(super) fn give_up(&self, attempts: u32, last: Error) -> Error {
         self.limits.give_up(attempts, last)
@@ -443,7 +445,7 @@ impl AcquireCall<'_> {
         };
         let (key, ttl, rare) = (self.key.clone(), self.limits.ttl.get(), self.call.rare());
         // Adoptions and `acquire_many` document `Lost`. Elsewhere it means that the work has run.
-        if rare.previous_token.is_some() || rare.attempt_limiter.is_some() {
+        if self.is_adoption() || rare.attempt_limiter.is_some() {
             Err(Error::Lost { key, reason })
         } else {
             Err(Error::TooSlow { key, ttl })

@@ -7,7 +7,7 @@ use crate::acquire::retry::Limits;
 use crate::acquire::wait::Conflict;
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::error::{Cause, Error, Loss, NodeCause};
+use crate::error::{Error, Loss};
 use crate::lease::state::Lease;
 use crate::proto::lease::Holder;
 use crate::proto::lease_record::state::LeaseState;
@@ -68,6 +68,30 @@ impl FailedAttempt {
         }
     }
 
+    /// Creates the failure of an adoption that the nodes denied. It never waits for a holder: the
+    /// lease is either lost, or can be adopted when more nodes answer (H5).
+    #[cold]
+    pub(super) fn from_denied_adoption(lease: &Lease, denied: Denied) -> Self {
+        let placement = lease.read(|lease_state| lease_state.base().placement);
+        let failed = Self::from_denied(lease, denied.clone());
+        let error = if denied.proves_loss(&placement) {
+            let reason = if failed.error.is_contention() {
+                Loss::TakenOver
+            } else {
+                Loss::Gone
+            };
+            let key = lease.key.clone();
+            Error::Lost { key, reason }
+        } else {
+            reason(lease, &placement, denied)
+        };
+        Self {
+            error,
+            conflict: Conflict::from_refusals(&placement, 0, &[]),
+            ..failed
+        }
+    }
+
     /// Creates the failure of an attempt that gets no reply, because the router's tasks stopped.
     pub(crate) fn runtime_stopped(lease: &Lease) -> Self {
         count(lease, false);
@@ -92,7 +116,8 @@ impl FailedAttempt {
         let is_cut_short = limits
             .answer_by()
             .is_some_and(|answer_by| self.began + needed > answer_by);
-        is_cut_short && self.is_caused_by_timeouts && !self.error.is_contention()
+        let is_definite = self.error.is_contention() || matches!(self.error, Error::Lost { .. });
+        is_cut_short && self.is_caused_by_timeouts && !is_definite
     }
 }
 
@@ -196,20 +221,4 @@ fn is_unanswered(refusal: &Refusal) -> bool {
             NodeErrorKind::Timeout | NodeErrorKind::Overloaded
         ),
     }
-}
-
-/// Translates the `error` of an adoption: the lease is lost if the key has another holder or none.
-pub(crate) fn to_adoption_error(error: Error) -> Error {
-    let is_lost = |node: &&NodeCause| matches!(node.cause, Cause::Held(_) | Cause::Gone);
-    let (key, reason) = match error {
-        Error::Contended { key, .. } => (key, Loss::TakenOver),
-        Error::NoQuorum {
-            key,
-            needed,
-            causes,
-            ..
-        } if causes.iter().filter(is_lost).count() >= needed => (key, Loss::Gone),
-        other => return other,
-    };
-    Error::Lost { key, reason }
 }

@@ -167,12 +167,14 @@ impl Operation {
         let deadline = at.deadline(ttl, now, self.limit);
         let reply_timeout = at.reply_timeout(ttl, now, self.limit);
         let sink = Arc::clone(self) as Arc<dyn Sink>;
-        let reply = ReplyTo::new(sink, ticket(node, step, now > self.t0)).with(reply_timeout);
+        let mut reply = ReplyTo::new(sink, ticket(node, step, now > self.t0));
+        let handle = at.handle(node);
         if matches!(request, Request::Swap(_)) {
             let Lease { context, key, .. } = &*self.lease;
-            context.rollbacks.resend(key, at.handle(node), deadline);
+            let timeouts = (deadline, reply_timeout);
+            reply = context.rollbacks.resend(key, handle, timeouts, reply);
         }
-        at.handle(node).ask(request, deadline, reply);
+        handle.ask(request, deadline, reply.with(reply_timeout));
     }
 }
 

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
 use crate::cluster::nodes::NodeHandle;
-use crate::node::ReplyTo;
+use crate::node::{ReplyTimeout, ReplyTo, Sink};
 use crate::proto::lease::Key;
-use crate::proto::node::message::Request;
+use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use crate::proto::time::Instant;
 
 /// A request that restores or releases an entry of a failed adoption, and its node.
@@ -48,13 +49,60 @@ impl PendingRollbacks {
     }
 
     /// Sends each rollback of `key` on the node `to` once more. A repeated one changes nothing.
-    pub(super) fn resend(&self, key: &Key, to: &NodeHandle, deadline: Instant) {
-        let pending = self.0.lock().get(key).cloned();
-        for rollback in pending.unwrap_or_default() {
-            let Rollback { node, request } = &*rollback;
-            if **node == *to.name {
-                to.ask(request.clone(), deadline, ReplyTo::nobody());
+    /// Returns the receiver to use instead of `reply` for the SWAP that follows.
+    pub(super) fn resend(
+        &self,
+        key: &Key,
+        to: &NodeHandle,
+        (deadline, reply_timeout): (Instant, ReplyTimeout),
+        reply: ReplyTo,
+    ) -> ReplyTo {
+        let mut pending = self.0.lock().get(key).cloned().unwrap_or_default();
+        pending.retain(|it| *it.node == *to.name);
+        if pending.is_empty() {
+            return reply;
+        }
+        let sink: Arc<dyn Sink> = Arc::new(SwapAfterRollbacks {
+            unanswered: AtomicUsize::new(pending.len()),
+            reply: Mutex::new(Some(reply)),
+        });
+        for rollback in pending {
+            let reply = ReplyTo::new(Arc::clone(&sink), ROLLBACK).with(reply_timeout);
+            to.ask(rollback.request.clone(), deadline, reply);
+        }
+        ReplyTo::new(sink, SWAP)
+    }
+}
+
+/// Receives the replies to resent rollbacks and to the SWAP behind them. The SWAP can overtake a
+/// rollback that fails. Another token then proves nothing, so that reply becomes an error.
+struct SwapAfterRollbacks {
+    unanswered: AtomicUsize,
+    reply: Mutex<Option<ReplyTo>>,
+}
+
+// The tickets of `SwapAfterRollbacks`.
+const ROLLBACK: u32 = 0;
+const SWAP: u32 = 1;
+
+impl Sink for SwapAfterRollbacks {
+    fn accept(self: Arc<Self>, ticket: u32, answer: Answer) {
+        if ticket == ROLLBACK {
+            if answer.is_ok() {
+                self.unanswered.fetch_sub(1, Ordering::Relaxed);
             }
+            return;
+        }
+        let answer = match answer {
+            Ok(Reply::Lost(Some(_))) if self.unanswered.load(Ordering::Relaxed) > 0 => {
+                let message = "an earlier adoption of the key has not been rolled back yet";
+                Err(NodeError::new(NodeErrorKind::Timeout, message))
+            }
+            other => other,
+        };
+        let reply = self.reply.lock().take();
+        if let Some(reply) = reply {
+            reply.send(answer);
         }
     }
 }

@@ -22,6 +22,8 @@ struct RacingNode {
     releases: Mutex<usize>,
     /// Whether the connection breaks after a swap has changed an entry, so that its rollback fails.
     breaks_in_swap: AtomicBool,
+    /// Whether restores fail without reaching the node, as when they time out in the queue.
+    drops_restores: AtomicBool,
 }
 
 impl Node for RacingNode {
@@ -41,6 +43,11 @@ impl Node for RacingNode {
                 }
                 self.node.submit(request, deadline, reply);
                 *self.releases.lock() += 1;
+            }
+            Request::Swap(swap)
+                if swap.is_restore() && self.drops_restores.load(Ordering::Relaxed) =>
+            {
+                reply.send(Err(reset()));
             }
             Request::Swap(ref swap)
                 if breaks
@@ -85,6 +92,7 @@ async fn cluster_of(size: usize, replicas: usize) -> (Router, Vec<Arc<RacingNode
             lost_reply: Mutex::default(),
             releases: Mutex::default(),
             breaks_in_swap: AtomicBool::new(false),
+            drops_restores: AtomicBool::new(false),
         });
         builder = builder.custom_node(name(index), Arc::clone(&node) as Arc<dyn Node>);
         nodes.push(node);
@@ -157,12 +165,56 @@ async fn a_repeated_adoption_does_not_meet_the_entry_that_a_failed_one_created()
     }
 }
 
+#[tokio::test]
+async fn an_adoption_that_meets_its_own_failed_attempt_is_not_lost() {
+    let (router, nodes) = cluster(1).await;
+    let node = &nodes[0];
+    let text = router.acquire(KEY).await.unwrap().hand_over().unwrap();
+    node.drops_restores.store(true, Ordering::Relaxed);
+    fail_adoption(&router, &text, node).await;
+    let failed = router.adopt(&text).await.unwrap_err();
+    assert!(matches!(failed, Error::NoQuorum { .. }), "{failed}");
+    node.drops_restores.store(false, Ordering::Relaxed);
+    adopt(&router, &text, &nodes).await;
+}
+
+#[tokio::test]
+async fn a_pending_restore_does_not_hide_a_new_holder() {
+    let (router, nodes) = cluster(1).await;
+    let text = router.acquire(KEY).await.unwrap().hand_over().unwrap();
+    fail_adoption(&router, &text, &nodes[0]).await;
+    nodes[0].node.delete(&Key::new(KEY).unwrap());
+    router.acquire(KEY).await.unwrap().hand_over().unwrap();
+    let failed = router.adopt(&text).await.unwrap_err();
+    assert!(matches!(failed, Error::Lost { .. }), "{failed}");
+}
+
+#[tokio::test]
+async fn another_token_on_a_minority_does_not_make_an_adoption_lost() {
+    let (router, nodes) = cluster(3).await;
+    router.acquire(KEY).await.unwrap().hand_over().unwrap();
+    for node in &nodes[..2] {
+        node.node.delete(&Key::new(KEY).unwrap());
+    }
+    let text = router.acquire(KEY).await.unwrap().hand_over().unwrap();
+    adopt_twice(&router, &text, &nodes[..2], &nodes[0]).await;
+}
+
 /// Breaks the connection to one node during an adoption, and checks that the next one succeeds.
 async fn adopt_twice(router: &Router, text: &str, nodes: &[Arc<RacingNode>], broken: &RacingNode) {
+    fail_adoption(router, text, broken).await;
+    adopt(router, text, nodes).await;
+}
+
+async fn fail_adoption(router: &Router, text: &str, broken: &RacingNode) {
     broken.breaks_in_swap.store(true, Ordering::Relaxed);
     let failed = router.adopt(text).await.unwrap_err();
     assert!(matches!(failed, Error::NoQuorum { .. }), "{failed}");
     broken.breaks_in_swap.store(false, Ordering::Relaxed);
+}
+
+/// Checks that an adoption succeeds with a write-back to each of `nodes`.
+async fn adopt(router: &Router, text: &str, nodes: &[Arc<RacingNode>]) {
     let mut adoption = router.adopt(text).into_future();
     assert!(is_waiting(&mut adoption).await);
     for node in nodes {

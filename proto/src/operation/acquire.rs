@@ -25,6 +25,7 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::lease::{COUNTER_LIMIT, Fence, FenceBlock};
 use crate::node::message::{Answer, Reply, Request};
+use crate::operation::acquire_terms::is_lease_lost;
 pub use crate::operation::acquire_terms::{
     AcquireParams, Denied, DenyReason, Grant, created_no_entry,
 };
@@ -503,10 +504,10 @@ impl Machine for Attempt {
     ///
     /// An entry that this attempt may have created is released, because restoring it could revive
     /// the lease after another client has held the key. So is every entry if the old group has lost
-    /// the lease. The new group proves no loss: it may have the entries of a failed adoption.
+    /// the lease.
     fn undo(&self, to: Voter) -> Option<Request> {
-        let (restore, old) = (self.params.restore_request()?, self.params.old_group());
-        if old.minus(self.busy).has_majority_of(old) && !self.creating.contains(to) {
+        let restore = self.params.restore_request()?;
+        if !is_lease_lost(&self.params.placement, self.busy) && !self.creating.contains(to) {
             return Some(restore);
         }
         let (key, token) = (self.params.key.clone(), self.params.token.clone());

@@ -167,6 +167,22 @@ impl Denied {
         granted: 0,
         refusals: Vec::new(),
     };
+
+    /// Returns true if these replies to an adoption prove that its lease is lost (H5).
+    pub fn proves_loss(&self, placement: &Placement) -> bool {
+        let refusals = self.refusals.iter();
+        let without_entry = refusals
+            .filter(|(_, refusal)| matches!(refusal, Refusal::Busy(_) | Refusal::Gone))
+            .filter_map(|(node, _)| placement.voter(*node));
+        is_lease_lost(placement, without_entry.collect())
+    }
+}
+
+/// Returns true if a handed-over lease is lost when the voters `without_entry` do not have it. The
+/// new group proves no loss: it may have the entries of a failed adoption.
+pub(super) fn is_lease_lost(placement: &Placement, without_entry: VoterSet) -> bool {
+    let old = placement.groups().next().unwrap_or_default();
+    !old.minus(without_entry).has_majority_of(old)
 }
 
 /// Returns true if the result of an ACQUIRE proves that no entry was created: the request was never
