@@ -38,7 +38,7 @@ pub enum RaiseLimit {
 pub enum RaiseRefusal {
     /// The counter of the fence is one that clusters do not grant.
     #[error(
-        "{fence} is not a fencing token that ringlock grants: it was probably rounded to a floating-point number; to add a margin to a real token, use a multiple of 2^44"
+        "{fence} is not a fencing token that ringlock grants: it was probably rounded to a floating-point number; for a safety margin, add a multiple of 2^44 to a real token"
     )]
     Rounded {
         /// The fence.

@@ -148,7 +148,7 @@ fn announcer(
 }
 
 /// The next step after a command has stopped waiting for a bootstrap.
-pub(crate) const RESUME_ADVICE: &str = "run the command again: the wait continues; but if an old primary could not be stopped, first see \"Failovers\" in the guide's chapter on servers";
+pub(crate) const RESUME_ADVICE: &str = "run the command again: the wait continues, though after a failover it may start over; if an old primary could not be stopped, first see \"Failovers\" in the guide's chapter on servers";
 
 fn not_ready(remaining: Option<Duration>) -> Failure {
     let left = remaining.map_or_else(String::new, |left| format!(", in {}", span(left)));

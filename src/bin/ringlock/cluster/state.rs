@@ -308,7 +308,7 @@ fn absent(seen: &Inspection<'_>, node: &Node) -> String {
             "it has evicted keys, possibly locks, and grants nothing for max_ttl from when a router notices that; if it keeps evicting: {EVICTION_CHOICES}"
         )
     } else if seen.is_sealed() {
-        "it was sealed and has restarted: a router that has run since before the seal readmits it at once, any other after max_ttl".into()
+        "it was sealed and has restarted: a router that has run since before the seal readmits it at once, any other after max_ttl; a seal works for only one restart".into()
     } else if is_durable && seen.status.serving.is_some() {
         "it restarted or was replaced, and is configured as durable: after a restart with all its writes, it serves again as soon as a router with this configuration connects; otherwise it must be readmitted".into()
     } else {
