@@ -71,7 +71,7 @@ impl Config {
     /// Returns an entry that has the server of `node` under another name. A node that is reached
     /// exactly as configured needs none.
     #[cfg(feature = "redis")]
-    pub(crate) fn other_entry_at_address(&self, node: &NodeConfig) -> Option<&NodeConfig> {
+    pub(crate) fn entry_under_other_name(&self, node: &NodeConfig) -> Option<&NodeConfig> {
         if self.nodes.contains(node) {
             return None;
         }

@@ -97,7 +97,7 @@ impl RedisOptions {
             password: node.password.clone(),
             connect_timeout: config.router.connect_timeout,
             later_login: config.credentials_file(node),
-            entry_at_address: config.other_entry_at_address(node).cloned(),
+            entry_at_address: config.entry_under_other_name(node).cloned(),
             on_data_loss: config.router.on_data_loss,
         }
     }
