@@ -361,12 +361,15 @@ impl Router {
     ///
     /// # Errors
     /// - [`Error::Lost`]: another client holds the key, or the lease ended before it was adopted.
+    ///   An adopted lease that expires before this future is polled again is released, and also
+    ///   reported as lost.
     /// - [`Error::HandedOver`]: `text` is not a serialized lease.
     /// - The other errors of [`try_acquire`](Self::try_acquire). After [`Error::NoQuorum`], `text`
     ///   can be used again until the lease expires. Use the same router: another may get
     ///   [`Error::Lost`] until this one has reached the nodes and undone its attempt. If the
-    ///   network delivers that attempt only after a reconnect, the key can stay locked until it
-    ///   expires, and every retry then gets [`Error::Lost`].
+    ///   network delivers that attempt only after a reconnect, or a server restarts from a snapshot
+    ///   that has it, the key can stay locked until it expires. Every retry then gets
+    ///   [`Error::Lost`].
     pub fn adopt(&self, text: &str) -> Acquire {
         Acquire::adopt(Arc::clone(&self.leases), text)
     }

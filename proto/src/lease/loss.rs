@@ -14,7 +14,8 @@ pub enum Loss {
     /// Another holder has the key.
     TakenOver,
     /// The lease's entries are missing on so many nodes that another client may have held the key.
-    /// They were force-released, deleted, flushed or evicted, or a server's clock jumped.
+    /// They were force-released, deleted, flushed or evicted, or a server's clock jumped. A lease
+    /// that was handed over may also have expired.
     Gone,
     /// The lease was held for `max_hold`.
     MaxHold,
@@ -34,7 +35,7 @@ impl fmt::Display for Loss {
             Self::Expired => "it expired before it was extended",
             Self::TakenOver => "another holder has the key",
             Self::Gone => {
-                "its entries are gone: released by force, deleted, flushed or evicted, or a server's clock was stepped"
+                "its entries are gone: released by force, deleted, flushed or evicted, expired after a handover, or a server's clock was stepped"
             }
             Self::MaxHold => "it was held for max_hold",
             Self::Shutdown => "its router was shut down",
