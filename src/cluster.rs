@@ -2,7 +2,7 @@
 
 mod alias;
 pub(crate) mod bootstrap;
-mod config_check;
+pub(crate) mod config_check;
 pub(crate) mod connect;
 pub(crate) mod documents;
 pub(crate) mod driver;

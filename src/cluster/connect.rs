@@ -61,7 +61,6 @@ pub(crate) async fn establish(
                 options.member_views.clear();
                 config_check::compare(options, &view, &registry.seeds()).await?;
                 let handles = registry.members(&view)?;
-                config_check::report(options, &view, &registry.seeds());
                 return Ok((*view, handles));
             }
             Round::Adapted => continue,

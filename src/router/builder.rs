@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::clean_label;
+use crate::cluster::config_check;
 use crate::cluster::connect;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
@@ -194,6 +195,25 @@ impl RouterBuilder {
     /// # Cancel safety
     /// Like [`Router::connect`].
     pub async fn connect(self) -> Result<Router, Error> {
+        let (config, options, registry) = self.into_parts()?;
+        establish(&config, options, registry).await
+    }
+
+    /// Gives the warnings of a connect about an outdated configuration (D12), but neither
+    /// bootstraps a cluster nor starts a router.
+    #[doc(hidden)]
+    pub async fn report_differences(self) -> Result<(), Error> {
+        let (_, mut options, registry) = self.into_parts()?;
+        let _closing = CloseOnDrop(Some(Arc::clone(&registry)));
+        let init = std::mem::replace(&mut options.init, Init::Never);
+        let (view, _) = connect::establish(&mut options, &registry).await?;
+        options.init = init;
+        config_check::report(&options, &view, &registry.seeds());
+        Ok(())
+    }
+
+    /// Checks the configuration and creates its nodes.
+    fn into_parts(self) -> Result<(Config, ConnectOptions, Arc<NodeRegistry>), Error> {
         let Self {
             config,
             given,
@@ -237,7 +257,7 @@ impl RouterBuilder {
             awaits_slow_seeds: false,
             is_for_force: config.force_on_data_loss.is_some(),
         };
-        establish(&config, options, Arc::new(registry)).await
+        Ok((config, options, Arc::new(registry)))
     }
 }
 
@@ -250,6 +270,7 @@ async fn establish(
     // Close the nodes if this future fails or is dropped before a router owns them.
     let closing = CloseOnDrop(Some(Arc::clone(&registry)));
     let (view, handles) = connect::establish(&mut options, &registry).await?;
+    config_check::report(&options, &view, &registry.seeds());
     let reserved = config
         .router
         .clone()

@@ -291,7 +291,7 @@ pub(crate) fn stored_view_overridden(view: ViewId, differences: &str) {
 
 /// A process that may create a cluster names only some of the cluster's nodes.
 pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
-    const RISK: &str = "if the listed servers restart empty, this process creates a second cluster on them and a key can have two holders: list all nodes, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
+    const RISK: &str = "if the listed servers restart empty, this process creates a second cluster on them and a key can have two holders: list all nodes, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
     warn!(target: VIEW, event = "partial_node_list", %view, unlisted = %Plain(unlisted), "some nodes of the cluster are not listed; {RISK}");
     notice::print_without_subscriber(&Plain(format_args!(
         "warning: the node list omits {unlisted}; {RISK}"
@@ -300,7 +300,7 @@ pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
 
 /// A process that connects by URLs, and may create a cluster, would wait too briefly for that.
 pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
-    const RISK: &str = "if the servers restart empty, this process does not wait long enough and a key can have two holders: use the cluster's configuration file, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
+    const RISK: &str = "if the servers restart empty, this process does not wait long enough and a key can have two holders: use the cluster's configuration file, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
     warn!(target: VIEW, event = "short_max_ttl", %view, ?served, ?own, "the cluster has a longer max_ttl than this process; {RISK}");
     notice::print_without_subscriber(&format_args!(
         "warning: the cluster's max_ttl is {served:?} and this process's is {own:?}; {RISK}"
@@ -317,7 +317,7 @@ pub(crate) fn would_continue(view: ViewId) {
 
 /// A process that may create a cluster would create it with another key prefix.
 pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
-    const RISK: &str = "if the servers restart empty, this process recreates the cluster with the default prefix and a key can have two holders: configure key_prefix, or set init = \"never\" (RINGLOCK_INIT=never for the CLI)";
+    const RISK: &str = "if the servers restart empty, this process recreates the cluster with the default prefix and a key can have two holders: configure key_prefix, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
     warn!(target: VIEW, event = "adopted_key_prefix", %view, served = %Plain(served), "this process uses the cluster's key_prefix without having it configured; {RISK}");
     notice::print_without_subscriber(&Plain(format_args!(
         "warning: the cluster's key_prefix \"{served}\" is not configured here; {RISK}"

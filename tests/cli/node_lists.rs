@@ -101,3 +101,38 @@ fn exec_and_elect_warn_of_a_partial_list_until_a_remedy_is_applied() {
         assert_eq!(stderr(&["--nodes", &urls[0], "--no-init"]), "");
     }
 }
+
+#[test]
+fn init_warns_of_a_partial_list_while_the_cluster_is_healthy() {
+    let testbed = Testbed::short(3, 3, 1);
+    let urls = testbed.urls();
+    let stderr = |nodes: &str| {
+        let run = testbed.run_in(&[NEVER], &["init", "--nodes", nodes]);
+        assert_eq!(run.code, 0, "{run:?}");
+        run.stderr
+    };
+    let warning = stderr(&urls[0]);
+    assert!(warning.contains("omits b, c"), "{warning:?}");
+    assert_eq!(stderr(&urls.join(",")), "");
+}
+
+#[test]
+fn readmit_warns_of_an_outdated_file_while_the_cluster_is_healthy() {
+    let testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"2s\"");
+    assert_eq!(testbed.run(&["readmit", "--wait"]).stderr, "");
+    for (nodes, settings, expected) in [
+        (1, "max_ttl = \"2s\"", "omits b"),
+        (2, "max_ttl = \"1s\"", "max_ttl is 2s"),
+        (
+            2,
+            "max_ttl = \"1s\"\non_mismatch = \"refuse\"",
+            "max_ttl is 2s",
+        ),
+    ] {
+        testbed.configure(&testbed.urls()[..nodes], 1, settings);
+        let run = testbed.run(&["readmit", "--wait"]);
+        assert_eq!(run.code, 0, "{run:?}");
+        assert!(run.stderr.contains(expected), "{expected}: {run:?}");
+        assert_eq!(testbed.run_in(&[NEVER], &["readmit", "--wait"]).stderr, "");
+    }
+}

@@ -164,11 +164,6 @@ impl ConfigSource {
         Ok(config)
     }
 
-    /// Loads and validates the configuration for a command that manages a cluster.
-    pub(crate) async fn load(&self) -> Result<Config, Failure> {
-        self.complete(self.checked()?).await
-    }
-
     /// Completes a URL list with the settings stored in its cluster.
     pub(crate) async fn complete(&self, mut config: Config) -> Result<Config, Failure> {
         let Self::Nodes { .. } = self else {

@@ -33,6 +33,18 @@ pub(crate) async fn connect(config: Config) -> Result<Router, Failure> {
     connect_retrying(config, |_| false).await
 }
 
+/// Warns if `config` differs from the running cluster. For commands that find nothing to bootstrap
+/// now, but would use `config` after a data loss (D12).
+pub(crate) async fn warn_if_outdated(mut config: Config, output: Output) {
+    connect_fail_fast(&mut config);
+    // The command itself reports an outage.
+    if let Err(error @ (Error::TopologyMismatch { .. } | Error::LessSafe { .. })) =
+        RouterBuilder::from(config).report_differences().await
+    {
+        output.note(&format!("ringlock: warning: {error}"));
+    }
+}
+
 /// Returns true if a node's server is a replica, which it is during a failover while the node's
 /// address still leads to the demoted primary.
 pub(crate) fn may_be_failing_over(error: &Error) -> bool {

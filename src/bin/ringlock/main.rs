@@ -139,13 +139,14 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             _ => false,
         };
         let is_file = source.is_file();
+        let given = source.checked()?;
         let config = if is_offline {
-            source.checked()?
+            given.clone()
         } else {
-            source.load().await?
+            source.complete(given.clone()).await?
         };
         match command {
-            Command::Init(options) => init::run(&options, config, output).await,
+            Command::Init(options) => init::run(&options, given, config, output).await,
             Command::Plan(options) => plan::run(&options, config, &source, output).await,
             Command::Apply(options) => apply::run(&options, config, output).await,
             Command::Resume(options) => resume::run(&options, config, output).await,

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, ClusterSnapshot, key_prefix};
 use crate::config_source::{ConfigSource, SourceOptions};
-use crate::connection::{RESUME_ADVICE, connect_fail_fast, refuse_memory};
+use crate::connection::{RESUME_ADVICE, connect_fail_fast, refuse_memory, warn_if_outdated};
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
@@ -24,10 +24,11 @@ use crate::progress::ProgressReporter;
 ///
 /// The command uses the configured settings, and waits until every earlier lock on the nodes has
 /// expired. List all nodes: empty servers cannot tell that they were part of a larger cluster, and
-/// would form a second one.
+/// would form a second one. This command ignores init = "never" and RINGLOCK_INIT.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Skip the wait: you promise that this cluster has never granted a lock.
+    /// Skip the wait: you promise that this cluster has never granted a lock. Ignored if a server
+    /// has a stored view.
     #[arg(long)]
     now: bool,
 
@@ -76,8 +77,10 @@ impl InitReport {
     }
 }
 
+/// `given` is the user's configuration. `config` also has the settings found through a URL list.
 pub(crate) async fn run(
     options: &Options,
+    mut given: Config,
     mut config: Config,
     output: Output,
 ) -> Result<ExitCode, Failure> {
@@ -86,6 +89,8 @@ pub(crate) async fn run(
     let before = cluster.snapshot().await?;
     before.check_allowed()?;
     if let Some(served) = served(&config, &before)? {
+        given.router.init = Init::Wait;
+        warn_if_outdated(given, output).await;
         return report_unchanged(&served, output);
     }
     config.router.init = if options.now { Init::Now } else { Init::Wait };

@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::change_run::{ChangeOptions, change_failure};
 use crate::cluster::{Cluster, ClusterSnapshot, Inspection, State, ViewState};
 use crate::commands::init;
-use crate::connection::{INIT_ADVICE, connect, refuse_memory};
+use crate::connection::{INIT_ADVICE, connect, refuse_memory, warn_if_outdated};
 use crate::init_policy;
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
@@ -171,6 +171,9 @@ async fn bootstrap_if_lost(
     let cluster = Cluster::new(config)?;
     let snapshot = cluster.snapshot().await?;
     if !needs_bootstrap(&snapshot) {
+        if is_file && config.router.init != Init::Never && snapshot.view.is_some() {
+            warn_if_outdated(config.clone(), output).await;
+        }
         return Ok(());
     }
     if config.router.init == Init::Never {
