@@ -42,6 +42,7 @@ mod permits;
 mod planning;
 mod raise_fences;
 mod read_only;
+mod readmit;
 mod redis_cluster;
 mod refusing;
 mod renewed_leases;

@@ -1,7 +1,7 @@
 //! Inspection of a cluster's servers: the configured ones, and any others in the current view.
 
 mod access;
-mod addresses;
+pub(crate) mod addresses;
 mod advice;
 mod clock_epoch;
 mod conflict;
@@ -407,7 +407,7 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Returns the newest view that a server has, whether or not it serves that view.
-    fn stored_view(&self) -> Option<View> {
+    pub(crate) fn stored_view(&self) -> Option<View> {
         newest_stored(&self.server_reports)
     }
 

@@ -1,9 +1,10 @@
 //! Members that the configuration does not reach at their address in the view.
 
+use ringlock::proto::membership::identity::is_listed;
 use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
 
-use super::ClusterSnapshot;
+use super::{ClusterSnapshot, ServerReport};
 use crate::output::printable;
 
 impl ClusterSnapshot<'_> {
@@ -65,4 +66,32 @@ impl ClusterSnapshot<'_> {
             report.name == name && (is_dead_alias || self.address_in_view(report).is_some())
         })
     }
+}
+
+/// Returns true if the node answers at the configured address or at the view's.
+pub(crate) fn answers_anywhere(snapshot: &ClusterSnapshot<'_>, report: &ServerReport<'_>) -> bool {
+    report.answers() || snapshot.answering_unlisted.contains(&report.name)
+}
+
+/// Returns true if some members can be inspected only at the view's address, and the others at
+/// the configured one.
+pub(crate) fn is_complete_at_view_addresses(snapshot: &ClusterSnapshot<'_>) -> bool {
+    let reports = snapshot.server_reports.iter();
+    let mut failed = reports
+        .filter(|it| snapshot.is_member(&it.name) && it.seen.is_err())
+        .peekable();
+    failed.peek().is_some() && failed.all(|it| snapshot.answering_unlisted.contains(&it.name))
+}
+
+/// Returns true if a majority of the served view's members have their data, at either address.
+pub(crate) fn has_intact_majority(snapshot: &ClusterSnapshot<'_>) -> bool {
+    snapshot.view.as_ref().is_some_and(|view| {
+        view.has_majority(|node| {
+            let name = &view.member(node).name;
+            snapshot.serves_elsewhere(name)
+                || snapshot
+                    .status(name)
+                    .is_some_and(|it| is_listed(view, node, it))
+        })
+    })
 }

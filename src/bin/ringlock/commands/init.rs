@@ -6,13 +6,13 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 
 use clap::Args;
-use ringlock::proto::membership::identity::is_listed;
 use ringlock::proto::membership::missed_change::may_be_outdated;
 use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, ConnectProgress, Init, Router, RouterBuilder};
 use serde::Serialize;
 
+use crate::cluster::addresses::has_intact_majority;
 use crate::cluster::{Cluster, ClusterSnapshot, key_prefix};
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::{RESUME_ADVICE, connect_fail_fast, refuse_memory, warn_if_outdated};
@@ -124,13 +124,9 @@ fn report_unchanged(served: &InitReport, output: Output) -> Result<ExitCode, Fai
 fn working_view<'s>(snapshot: &'s ClusterSnapshot<'_>) -> Option<&'s View> {
     let view = snapshot.view.as_ref()?;
     let status = |name: &str| snapshot.status(name);
-    let has_majority = view.has_majority(|node| {
-        let name = &view.member(node).name;
-        snapshot.serves_elsewhere(name) || status(name).is_some_and(|it| is_listed(view, node, it))
-    });
     let is_intact =
         !may_be_outdated(view, status) && vote_outlook(view, status) == VoteOutlook::Votes;
-    (has_majority || is_intact).then_some(view)
+    (has_intact_majority(snapshot) || is_intact).then_some(view)
 }
 
 /// Reports the view of a cluster that has just been initialized.

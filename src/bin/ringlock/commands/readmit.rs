@@ -1,26 +1,23 @@
 //! `ringlock readmit`: readmits nodes that lost their data.
 
+mod recovery;
+
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
-use ringlock::proto::membership::missed_change::latest_known;
-use ringlock::proto::membership::view::View;
 use ringlock::rebalancer::{Obstacle, Progress, RebalanceError};
 use ringlock::{Config, Init, Router};
 use serde::Serialize;
 
+use self::recovery::{POLL_INTERVAL, Recovery};
 use crate::change_run::{ChangeOptions, change_failure};
-use crate::cluster::{Cluster, ClusterSnapshot, Inspection, State, ViewState};
-use crate::commands::init;
-use crate::connection::{INIT_ADVICE, connect, refuse_memory, warn_if_outdated};
+use crate::cluster::{Cluster, State};
+use crate::connection::{connect, refuse_memory, warn_if_outdated};
 use crate::init_policy;
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::{ProgressReporter, RENEWING};
-
-/// The polling interval while nodes are settling.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Readmit nodes that lost their data, when no long-running router does.
 ///
@@ -77,26 +74,12 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<ExitCode, Failure> {
     refuse_memory(&config)?;
-    if options.wait {
+    let reported = if options.wait {
         config.router.init = init_policy::resolve(config.router.init, false)?;
-        wait_until_writable(options, &config, output).await?;
-        bootstrap_if_lost(&config, is_file, None, output).await?;
-    }
-    let mut reported = poll(options, &config).await?;
-    if options.wait && !reported.out.is_empty() {
-        let before = reported.out.clone();
-        reported = tokio::select! {
-            waited = wait(options, &config, output, reported) => waited?,
-            // For example, the last of several servers has returned empty.
-            last_view = loses_majority(&config), if config.router.init != Init::Never => {
-                bootstrap_if_lost(&config, is_file, last_view, output).await?;
-                wait(options, &config, output, poll(options, &config).await?).await?
-            }
-        };
-        let before = before.into_iter().map(|out| out.node);
-        let is_back = |name: &String| reported.out.iter().all(|out| out.node != *name);
-        reported.readmitted = before.filter(is_back).collect();
-    }
+        readmit(options, &config, is_file, output).await?
+    } else {
+        poll(options, &config).await?
+    };
     output.list(
         &reported,
         |reported| reported.out.iter().map(|out| out.node.as_bytes()).collect(),
@@ -112,83 +95,37 @@ pub(crate) async fn run(
     })
 }
 
-/// Waits up to `--patience` for servers that reject writes, as a promoted one does until it has
-/// replicas. The later steps report a server that still does.
-async fn wait_until_writable(
+/// Brings the nodes back by a vote or, if that is impossible, by a bootstrap.
+async fn readmit(
     options: &Options,
     config: &Config,
-    output: Output,
-) -> Result<(), Failure> {
-    let (began, mut reporter) = (Instant::now(), ProgressReporter::new(output));
-    while began.elapsed() < options.change_options.blocked_timeout() {
-        let cluster = Cluster::new(config)?;
-        let snapshot = cluster.snapshot().await?;
-        let blocker = snapshot.server_reports.iter().find_map(|report| {
-            let error = report.seen.as_ref().ok()?.not_ready()?;
-            let is_meant = options.nodes.is_empty() || options.nodes.contains(&report.name);
-            is_meant.then(|| format!("waiting for node {}: {error}", report.name))
-        });
-        let Some(blocker) = blocker else { break };
-        reporter.report(&blocker, None);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
-/// Completes when the cluster needs a bootstrap and all its members reply. Returns the last view that
-/// was served until then.
-async fn loses_majority(config: &Config) -> Option<View> {
-    let mut last_view = None;
-    loop {
-        // The readmission that runs meanwhile reports any error.
-        if let Ok(cluster) = Cluster::new(config)
-            && let Ok(snapshot) = cluster.snapshot().await
-        {
-            let statuses = snapshot
-                .server_reports
-                .iter()
-                .filter_map(|it| snapshot.status(&it.name));
-            last_view = latest_known(snapshot.view.clone(), statuses, last_view);
-            if needs_bootstrap(&snapshot) {
-                return last_view;
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn needs_bootstrap(snapshot: &ClusterSnapshot<'_>) -> bool {
-    snapshot.view_state() == ViewState::None || snapshot.has_lost_majority()
-}
-
-/// Bootstraps the cluster if too few nodes have kept their data for a vote.
-async fn bootstrap_if_lost(
-    config: &Config,
     is_file: bool,
-    last_view: Option<View>,
     output: Output,
-) -> Result<(), Failure> {
-    let cluster = Cluster::new(config)?;
-    let snapshot = cluster.snapshot().await?;
-    if !needs_bootstrap(&snapshot) {
-        if is_file && config.router.init != Init::Never && snapshot.view.is_some() {
-            warn_if_outdated(config.clone(), output).await;
+) -> Result<Readmitted, Failure> {
+    let may_bootstrap = config.router.init != Init::Never;
+    let mut recovery = Recovery::new(config, is_file, output);
+    let patience = options.change_options.blocked_timeout();
+    recovery.wait_for_servers(&options.nodes, patience).await?;
+    let has_connected = recovery.bootstrap_if_lost().await?;
+    let first = poll(options, config).await?;
+    if is_file && may_bootstrap && !has_connected {
+        warn_if_outdated(config.clone(), output).await;
+    }
+    if first.out.is_empty() {
+        return Ok(first);
+    }
+    let before: Vec<String> = first.out.iter().map(|out| out.node.clone()).collect();
+    let mut last = tokio::select! {
+        waited = wait(options, config, output, first) => waited?,
+        // For example, the last of several servers has returned empty.
+        () = recovery.majority_lost(), if may_bootstrap => {
+            recovery.bootstrap_if_lost().await?;
+            wait(options, config, output, poll(options, config).await?).await?
         }
-        return Ok(());
-    }
-    if config.router.init == Init::Never {
-        let message = "half or more of the configured nodes lost their data, and init = \"never\"";
-        return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
-    }
-    let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
-    if !is_file && last_view.is_none() && !seen.any(Inspection::has_document) {
-        // D12: the URLs may name only some of the nodes.
-        let message = "no view is known, so no node can be readmitted";
-        return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
-    }
-    init::connect(config.clone(), last_view, output)
-        .await
-        .map(drop)
+    };
+    let is_back = |name: &String| last.out.iter().all(|out| out.node != *name);
+    last.readmitted = before.into_iter().filter(is_back).collect();
+    Ok(last)
 }
 
 /// Lists the nodes that are not serving or are still settling.

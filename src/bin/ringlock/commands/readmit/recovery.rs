@@ -1,0 +1,146 @@
+//! The part of `readmit --wait` that bootstraps a cluster whose nodes cannot vote.
+
+use std::time::{Duration, Instant};
+
+use ringlock::proto::membership::missed_change::latest_known;
+use ringlock::proto::membership::view::View;
+use ringlock::{Config, Init};
+
+use crate::cluster::addresses::{
+    answers_anywhere, has_intact_majority, is_complete_at_view_addresses,
+};
+use crate::cluster::{Cluster, ClusterSnapshot, Inspection, ViewState};
+use crate::commands::init;
+use crate::connection::{INIT_ADVICE, connect};
+use crate::output::{Exit, Failure, Output};
+use crate::progress::ProgressReporter;
+
+/// The interval at which the command inspects the servers while it waits.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Watches a cluster, and bootstraps it when it has lost its majority.
+pub(super) struct Recovery<'a> {
+    config: &'a Config,
+    is_file: bool,
+    output: Output,
+    /// The latest view seen during a wait. The servers may lose it before the bootstrap (T5).
+    last_view: Option<View>,
+}
+
+impl<'a> Recovery<'a> {
+    pub(super) fn new(config: &'a Config, is_file: bool, output: Output) -> Self {
+        Self {
+            config,
+            is_file,
+            output,
+            last_view: None,
+        }
+    }
+
+    /// Waits up to `patience` for the servers of the `named` nodes, or of all nodes. The later
+    /// steps report a server that is still not ready.
+    pub(super) async fn wait_for_servers(
+        &mut self,
+        named: &[String],
+        patience: Duration,
+    ) -> Result<(), Failure> {
+        let (began, mut reporter) = (Instant::now(), ProgressReporter::new(self.output));
+        while began.elapsed() < patience {
+            let cluster = Cluster::new(self.config)?;
+            let snapshot = cluster.snapshot().await?;
+            let Some(blocker) = blocker(&snapshot, named) else {
+                break;
+            };
+            self.remember(&snapshot);
+            reporter.report(&blocker, None);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Completes when the cluster needs a bootstrap and all its members reply.
+    pub(super) async fn majority_lost(&mut self) {
+        loop {
+            // The readmission that runs meanwhile reports any error.
+            if let Ok(cluster) = Cluster::new(self.config)
+                && let Ok(snapshot) = cluster.snapshot().await
+            {
+                self.remember(&snapshot);
+                if may_need_bootstrap(&snapshot) {
+                    return;
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn remember(&mut self, snapshot: &ClusterSnapshot<'_>) {
+        let found = snapshot.view.clone().or_else(|| snapshot.stored_view());
+        let reports = snapshot.server_reports.iter();
+        let statuses = reports.filter_map(|it| snapshot.status(&it.name));
+        self.last_view = latest_known(found, statuses, self.last_view.take());
+    }
+
+    /// Connects like any router if too few nodes seem to have kept their data, which bootstraps the
+    /// cluster if necessary. Returns true if it has connected.
+    pub(super) async fn bootstrap_if_lost(&mut self) -> Result<bool, Failure> {
+        let cluster = Cluster::new(self.config)?;
+        let snapshot = cluster.snapshot().await?;
+        if !may_need_bootstrap(&snapshot) {
+            self.remember(&snapshot);
+            return Ok(false);
+        }
+        if self.config.router.init == Init::Never {
+            return self.resume_durable_nodes().await.map(|()| true);
+        }
+        let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
+        if !self.is_file && self.last_view.is_none() && !seen.any(Inspection::has_document) {
+            // D12: the URLs may name only some of the nodes.
+            let message = "no view is known, so no node can be readmitted";
+            return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
+        }
+        let router = init::connect(self.config.clone(), self.last_view.take(), self.output).await?;
+        self.last_view = Some(View::clone(&router.view()));
+        Ok(true)
+    }
+
+    /// Lets restarted durable nodes serve again, which needs only a connect (C9). Fails if the
+    /// cluster still needs a bootstrap.
+    async fn resume_durable_nodes(&self) -> Result<(), Failure> {
+        if self.config.nodes.iter().any(|node| node.durable)
+            && let Ok(_router) = connect(self.config.clone()).await
+            && !may_need_bootstrap(&Cluster::new(self.config)?.snapshot().await?)
+        {
+            return Ok(());
+        }
+        let message = "half or more of the configured nodes lost their data, and init = \"never\"";
+        Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE))
+    }
+}
+
+/// Describes a server to wait for: one that rejects writes, as a promoted one does until it has
+/// replicas, or a `named` one that does not answer. With a view, the readmission waits for the latter.
+fn blocker(snapshot: &ClusterSnapshot<'_>, named: &[String]) -> Option<String> {
+    snapshot.server_reports.iter().find_map(|report| {
+        let is_named = named.contains(&report.name);
+        let error = match &report.seen {
+            Ok(seen) if is_named || named.is_empty() => seen.not_ready()?,
+            Err(error)
+                if is_named && snapshot.view.is_none() && !answers_anywhere(snapshot, report) =>
+            {
+                error
+            }
+            _ => return None,
+        };
+        Some(format!("waiting for node {}: {error}", report.name))
+    })
+}
+
+/// Returns true if a router may bootstrap the cluster. Unlike the snapshot, a router uses the view's
+/// address of a node whose configured one is outdated.
+fn may_need_bootstrap(snapshot: &ClusterSnapshot<'_>) -> bool {
+    !has_intact_majority(snapshot)
+        && (snapshot.view_state() == ViewState::None
+            || snapshot.has_lost_majority()
+            || is_complete_at_view_addresses(snapshot))
+}

@@ -1,0 +1,77 @@
+//! When `readmit --wait` bootstraps a cluster, and which one.
+
+use ringlock_test_support::RedisServer;
+use ringlock_test_support::proxy::{Mode, Proxy};
+
+use crate::membership::SHORT;
+use crate::snapshots::succeed;
+use crate::testbed::Testbed;
+
+const READMIT: [&str; 2] = ["readmit", "--wait"];
+
+fn require_replicas(server: &RedisServer, count: &str) {
+    let mut config = redis::cmd("CONFIG");
+    config.arg(&["SET", "min-replicas-to-write", count]);
+    config.exec(&mut server.client()).unwrap();
+}
+
+#[test]
+fn a_view_that_is_lost_while_a_server_rejects_writes_is_remembered() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    let epoch = testbed.epoch();
+    testbed.configure(&testbed.urls()[..2], 1, SHORT);
+    testbed.servers[1].restart();
+    require_replicas(&testbed.servers[1], "1");
+    let running = testbed.begin(&READMIT, "waiting for node b");
+    testbed.servers[0].restart();
+    require_replicas(&testbed.servers[1], "0");
+    let run = running.end();
+    assert_eq!(run.code, 0, "{run:?}");
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    succeed(&testbed, "ringlock status");
+    assert!(testbed.epoch() > epoch);
+}
+
+#[test]
+fn a_closed_former_address_does_not_prevent_the_bootstrap() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    let former = Proxy::in_mode(testbed.servers[2].socket(), Mode::Cut);
+    let mut urls = testbed.urls();
+    urls[2] = former.url();
+    testbed.configure(&urls, 1, SHORT);
+    testbed.servers[1].restart();
+    testbed.servers[2].restart();
+    let run = testbed.run(&READMIT);
+    assert!(
+        run.code == 4 && run.stdout.contains("correct the url"),
+        "{run:?}"
+    );
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    succeed(&testbed, "ringlock status");
+}
+
+#[test]
+fn restarted_durable_nodes_need_no_permission_to_bootstrap() {
+    let start = |_| RedisServer::start_with(&["--appendonly", "yes", "--appendfsync", "always"]);
+    let mut testbed = Testbed::from_servers((0..3).map(start).collect(), 1);
+    testbed.amend("[[node]]", "[[node]]\ndurable = true");
+    succeed(&testbed, "ringlock init --now");
+    let epoch = testbed.epoch();
+    for count in [2, 3] {
+        testbed.servers[..count]
+            .iter_mut()
+            .for_each(RedisServer::restart);
+        succeed(&testbed, "RINGLOCK_INIT=never ringlock readmit --wait");
+        assert_eq!(testbed.epoch(), epoch);
+    }
+}
+
+#[test]
+fn a_named_node_is_waited_for_although_no_node_serves() {
+    let mut testbed = Testbed::short(1, 1, 1);
+    testbed.servers[0].kill();
+    let running = testbed.begin(&["readmit", "a", "--wait"], "waiting for node a");
+    testbed.servers[0].spawn();
+    let run = running.end();
+    assert_eq!(run.code, 0, "{run:?}");
+}
