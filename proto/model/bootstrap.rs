@@ -20,7 +20,7 @@ use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeStatus, Reply, Request};
 use ringlock_proto::time::Instant;
 
-use crate::cluster::{Plan, home, home_of, member, name};
+use crate::cluster::{FIRST_NONCE, Plan, home, home_of, member, name};
 use crate::cow::Shared;
 use crate::faults::{self, ask};
 use crate::interrupted_forces::outdated_force;
@@ -477,8 +477,11 @@ impl Explored {
         {
             *nonce = format!("{}-new", nonce.replace('~', "_")).into();
         }
-        if self.scenario.is(Mutant::FailbackIgnored) && was_bypassed(&status) {
-            status.nonce = Some("unmarked".into());
+        let is_spare = status.nonce.as_deref() == Some(faults::SPARE_NONCE);
+        if self.scenario.is(Mutant::FailbackIgnored) && was_bypassed(&status)
+            || self.scenario.is(Mutant::SpareQuarantineCounts) && is_spare
+        {
+            status.nonce = Some(FIRST_NONCE.into());
         }
         status
     }

@@ -25,8 +25,8 @@ use crate::changes::{
 use crate::deployments::{
     DEMOTED_UNSEEN, DURABLE, FAILBACK, FAILED_CHECK, FAILOVER, FAILOVER_AND_LOSS,
     FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START, LARGER_FILE, NEVER_STOPPED, OLD_SNAPSHOT,
-    ONE_URL, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL, SLOW_CLOCK, SLOW_CLOCKS,
-    STALE_FILE, STALE_FILE_ALONE, STOPPED_LATE, UNANNOUNCED,
+    ONE_URL, ONE_URL_ALONE, QUARANTINED_SPARE, REPLACED_AND_FORGOTTEN, RETIRED_URL, SLOW_CLOCK,
+    SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STOPPED_LATE, UNANNOUNCED,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::grace::{GRACE, GRACE_OF_THREE};
@@ -261,6 +261,7 @@ each_is_caught! { Mutant;
     with_an_unseen_demotion_ignored: DemotionIgnored in DEMOTED_UNSEEN,
     with_a_lagging_replicas_view: FormerPrimaryViewIgnored in LAGGING_REPLICA,
     without_a_new_wait_after_a_failback: FailbackIgnored in FAILBACK,
+    without_a_new_wait_for_a_spare: SpareQuarantineCounts in QUARANTINED_SPARE,
     without_a_new_wait_after_a_late_announcement: FailbackIgnored in UNANNOUNCED,
     with_a_stored_wait_ignored: RecordIgnored in STALE_FILE,
     with_a_stored_member_count_ignored: RecordIgnored in ONE_URL,

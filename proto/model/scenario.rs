@@ -44,6 +44,9 @@ pub(crate) enum Loss {
     /// A replica is promoted before Sentinel announces it, and a process mistakes it for a former
     /// primary. Later it takes the owner's place.
     UnannouncedPromotion,
+    /// The server stops, and its address moves to a spare that a failed change has quarantined at
+    /// the start.
+    QuarantinedSpare,
     /// All data is lost, but the server keeps running.
     Flush,
     /// A replica that had received nothing takes the server's place.
@@ -524,6 +527,8 @@ pub(crate) enum Mutant {
     FormerPrimaryViewIgnored,
     /// A bootstrap counts the quarantine of a former primary that is the node again.
     FailbackIgnored,
+    /// A bootstrap counts the time that a spare spent in quarantine before it became the node.
+    SpareQuarantineCounts,
     /// A bootstrap ignores the requirements and the view that other processes have stored.
     RecordIgnored,
     /// A bootstrap ignores the view that a server has kept.

@@ -286,6 +286,9 @@ impl Explored {
             Some(Loss::Failover | Loss::SlowFormerPrimary | Loss::FailoverAndFailedCheck) => {
                 world.fail_over(to);
             }
+            Some(Loss::QuarantinedSpare) => {
+                world.nodes[to] = faults::quarantined_spare(&self.first)
+            }
             Some(Loss::UnannouncedPromotion) => world.promote_or_announce(),
             Some(Loss::FailoverAndDemotion) => world.fail_over_or_demote(),
             Some(Loss::Failback) => world.fail_over_or_back(),

@@ -414,6 +414,7 @@ impl Explored {
                     | Loss::SlowFormerPrimary
                     | Loss::FailoverAndFailedCheck
                     | Loss::Replacement
+                    | Loss::QuarantinedSpare
                     | Loss::Durable
                     | Loss::EarlierCluster,
                 ) if world.losses < scenario.losses

@@ -139,6 +139,9 @@ impl Bootstrap {
             stopped: None,
         };
         bootstrap.merge_records();
+        for server in &mut bootstrap.servers {
+            server.restart_wait_if_spare(bootstrap.goal.known_view.as_ref());
+        }
         if bootstrap.goal.requirements.is_forced {
             // F1: the abandoned nodes may have granted locks until now.
             bootstrap.restart_wait();
@@ -216,7 +219,11 @@ impl Bootstrap {
             {
                 self.stopped = Some(StopReason::Superseded);
             }
+            let is_replaced = report.status.incarnation != server.status.incarnation;
             server.observe(now, report, self.clock_epoch.0);
+            if is_replaced {
+                server.restart_wait_if_spare(self.goal.known_view.as_ref());
+            }
         }
         (self.observed_at, self.is_outdated) = (asked_at, false);
         self.merge_records();

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use crate::membership::former_primary::was_bypassed;
+use crate::membership::identity::identifies;
 use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
+use crate::membership::view::View;
 use crate::node::message::{NodeState, NodeStatus, Nonce, PriorState};
 use crate::time::{Instant, certainly_passed};
 
@@ -111,6 +113,18 @@ impl Server {
 
     pub(super) fn restart_wait(&mut self) {
         (self.history, self.idle, self.must_restart_wait) = (None, None, true);
+    }
+
+    /// Restarts the wait if the server was not quarantined as its node in `view`, but for example
+    /// as a joining one. Another server may have been the node until now (T2).
+    pub(super) fn restart_wait_if_spare(&mut self, view: Option<&View>) {
+        if let Some(view) = view
+            && let Some(node) = view.index_of(&self.name)
+            && self.has_unknown_cluster()
+            && !identifies(view, node, &self.status)
+        {
+            self.restart_wait();
+        }
     }
 
     /// Returns the time to skip in the server's next record. `None` until the history is read.

@@ -146,6 +146,31 @@ fn a_server_that_is_flushed_during_the_wait_starts_it_again() {
 }
 
 #[test]
+fn a_spare_gets_no_credit_for_its_earlier_quarantine() {
+    for is_during_wait in [false, true] {
+        let mut servers = Servers::new(1);
+        let lost = servers.lose(first(1, 30));
+        let mut spare = LockTable::new("spare");
+        let request = Request::Quarantine {
+            expected_nonce: None,
+            expected_view: None,
+            nonce: "joining".into(),
+        };
+        assert_eq!(spare.apply(servers.now, &request), Reply::Done);
+        servers.now = servers.now + secs(900);
+        let goal = Goal::restart(&lost, secs(30));
+        let mut bootstrap = servers.begin(goal.clone());
+        servers.run(&mut bootstrap);
+        servers.tables[0] = spare;
+        if !is_during_wait {
+            bootstrap = servers.begin(goal);
+        }
+        let (_, waited) = servers.finish(&mut bootstrap);
+        assert_eq!(waited, with_drift_margin(secs(30)), "{is_during_wait}");
+    }
+}
+
+#[test]
 fn part_of_a_cluster_does_not_become_a_cluster() {
     let refused = Step::Stop(StopReason::LargerCluster(0));
     let mut servers = Servers::new(3);

@@ -56,7 +56,7 @@ pub(super) fn check(
             }
             // D10: during an outage, this could read as advice to replace a server.
             if config.router.init != Init::Never && snapshot.view.is_some() {
-                detail += "; an empty server's uptime may count toward that wait, so restart a spare server just before it takes over a node's address";
+                detail += "; a spare server's uptime or earlier quarantine may count toward that wait, so restart it without data just before it takes over a node's address";
             }
             report.ok(CHECK, None, detail);
         }
