@@ -17,19 +17,22 @@ fn require_replicas(server: &RedisServer, count: &str) {
 
 #[test]
 fn a_view_that_is_lost_while_a_server_rejects_writes_is_remembered() {
-    let mut testbed = Testbed::short(3, 3, 1);
-    let epoch = testbed.epoch();
-    testbed.configure(&testbed.urls()[..2], 1, SHORT);
-    testbed.servers[1].restart();
-    require_replicas(&testbed.servers[1], "1");
-    let running = testbed.begin(&READMIT, "waiting for node b");
-    testbed.servers[0].restart();
-    require_replicas(&testbed.servers[1], "0");
-    let run = running.end();
-    assert_eq!(run.code, 0, "{run:?}");
-    testbed.configure(&testbed.urls(), 1, SHORT);
-    succeed(&testbed, "ringlock status");
-    assert!(testbed.epoch() > epoch);
+    // Three nodes need a bootstrap, and five can vote.
+    for nodes in [3, 5] {
+        let mut testbed = Testbed::short(nodes, nodes, 1);
+        let epoch = testbed.epoch();
+        testbed.configure(&testbed.urls()[..2], 1, SHORT);
+        testbed.servers[1].restart();
+        require_replicas(&testbed.servers[1], "1");
+        let running = testbed.begin(&READMIT, "waiting for node b");
+        testbed.servers[0].restart();
+        require_replicas(&testbed.servers[1], "0");
+        let run = running.end();
+        assert_eq!(run.code, 0, "{run:?}");
+        testbed.configure(&testbed.urls(), 1, SHORT);
+        succeed(&testbed, "ringlock status");
+        assert!(testbed.epoch() > epoch);
+    }
 }
 
 #[test]

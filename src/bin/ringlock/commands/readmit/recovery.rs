@@ -11,7 +11,7 @@ use crate::cluster::addresses::{
 };
 use crate::cluster::{Cluster, ClusterSnapshot, Inspection, ViewState};
 use crate::commands::init;
-use crate::connection::{INIT_ADVICE, connect};
+use crate::connection::{CONNECT_TIMEOUT, INIT_ADVICE, connect};
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
 
@@ -101,6 +101,14 @@ impl<'a> Recovery<'a> {
         }
         let router = init::connect(self.config.clone(), self.last_view.take(), self.output).await?;
         self.last_view = Some(View::clone(&router.view()));
+        // Only the remembered view may have led to the cluster. The router then stores it on the
+        // configured servers (M1), for the next steps and for later runs.
+        let connected_at = Instant::now();
+        while Cluster::new(self.config)?.snapshot().await?.view.is_none()
+            && connected_at.elapsed() < CONNECT_TIMEOUT
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         Ok(true)
     }
 
