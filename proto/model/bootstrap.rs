@@ -20,13 +20,13 @@ use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeStatus, Reply, Request};
 use ringlock_proto::time::Instant;
 
-use crate::cluster::{FIRST_NONCE, Plan, home, home_of, member, name};
+use crate::cluster::{Plan, home, home_of, member, name};
 use crate::cow::Shared;
 use crate::faults::{self, ask};
 use crate::interrupted_forces::outdated_force;
 use crate::lowered_epochs::earlier_view;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Change, Mutant, Source, at, span, starter_clock};
+use crate::scenario::{Change, Loss, Mutant, Source, at, span, starter_clock};
 use crate::world::{Explored, World};
 
 /// The time from 1970 to 2020, the origin of time-derived epochs.
@@ -361,10 +361,9 @@ impl Explored {
             let latest = latest_document(homes.map(|home| &*world.nodes[home]));
             run.bootstrap.on_joining_nodes(latest.filter(|_| is_asked));
         }
-        if matches!(
-            (self.source(who), run.bootstrap.next(fresh)),
-            (Source::OutdatedForce(_), Ok(Step::Wait(_)))
-        ) {
+        let has_router = matches!(self.source(who), Source::OutdatedForce(_))
+            || self.scenario.loss == Some(Loss::OutdatedSpare);
+        if has_router && matches!(run.bootstrap.next(fresh), Ok(Step::Wait(_))) {
             // D12: a router polls the servers during the wait.
             self.read_nodes(world, 0);
             let _ = self.act(world, 0);
@@ -477,12 +476,10 @@ impl Explored {
         {
             *nonce = format!("{}-new", nonce.replace('~', "_")).into();
         }
-        let is_spare = status.nonce.as_deref() == Some(faults::SPARE_NONCE);
-        if self.scenario.is(Mutant::FailbackIgnored) && was_bypassed(&status)
-            || self.scenario.is(Mutant::SpareQuarantineCounts) && is_spare
-        {
-            status.nonce = Some(FIRST_NONCE.into());
+        if self.scenario.is(Mutant::FailbackIgnored) && was_bypassed(&status) {
+            status.nonce = Some("unmarked".into());
         }
+        self.disguise_spare(&mut status);
         status
     }
 

@@ -187,7 +187,7 @@ impl Explored {
         for node in everybody {
             let mut status = self
                 .status(world, node)
-                .filter(|it| !self.keeps_forced_record(it));
+                .filter(|it| !self.keeps_forced_record(it) && !self.leaves_spare_alone(it));
             if let Some(status) = &mut status {
                 self.assume_served(coordinator.transition.view(), node, status);
             }

@@ -180,14 +180,6 @@ pub(crate) const STALE_FILE_ALONE: Scenario = Scenario {
     ..STALE_FILE
 };
 
-/// A spare that has been in quarantine for a while takes over the only node's address.
-pub(crate) const QUARANTINED_SPARE: Scenario = Scenario {
-    name: "a quarantined spare takes over",
-    loss: Some(Loss::QuarantinedSpare),
-    horizon: 4,
-    ..STALE_FILE
-};
-
 /// One of three replicas restarts empty, and a process names only that server.
 pub(crate) const ONE_URL: Scenario = Scenario {
     name: "one URL of three",
@@ -508,7 +500,6 @@ each_holds! {
     a_failed_check_breaks_no_claim: FAILED_CHECK,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     an_unseen_demotion_breaks_no_claim: DEMOTED_UNSEEN,
-    a_quarantined_spare_breaks_no_claim: QUARANTINED_SPARE,
     a_late_announcement_breaks_no_claim: UNANNOUNCED,
     a_shorter_max_ttl_breaks_no_claim: STALE_FILE,
     a_shorter_max_ttl_at_a_snapshot_breaks_no_claim: STALE_FILE_ALONE,

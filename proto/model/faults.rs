@@ -94,22 +94,6 @@ pub(crate) fn restored(view: &View) -> Shared<LockTable> {
     Shared::new(table)
 }
 
-pub(crate) const SPARE_NONCE: &str = "nonce-spare";
-
-/// Returns a server that was quarantined at the start, in order to join the cluster of `view`.
-pub(crate) fn quarantined_spare(view: &View) -> Shared<LockTable> {
-    let mut table = LockTable::new("run-spare");
-    let request = Request::QuarantineWithView {
-        expected_nonce: None,
-        expected_view: None,
-        nonce: SPARE_NONCE.into(),
-        epoch: view.id().epoch,
-        document: view.document().clone(),
-    };
-    assert_eq!(table.apply(at(0), &request), Reply::Done);
-    Shared::new(table)
-}
-
 pub(crate) const RETIRED_NONCE: &str = "nonce-retired";
 
 /// A member of the first views, whose counter other keys have raised.

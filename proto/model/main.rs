@@ -83,6 +83,7 @@ mod sealers;
 mod shared;
 mod shared_servers;
 mod sharing;
+mod spares;
 mod steps;
 mod transfer;
 mod transferred;

@@ -25,8 +25,8 @@ use crate::changes::{
 use crate::deployments::{
     DEMOTED_UNSEEN, DURABLE, FAILBACK, FAILED_CHECK, FAILOVER, FAILOVER_AND_LOSS,
     FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START, LARGER_FILE, NEVER_STOPPED, OLD_SNAPSHOT,
-    ONE_URL, ONE_URL_ALONE, QUARANTINED_SPARE, REPLACED_AND_FORGOTTEN, RETIRED_URL, SLOW_CLOCK,
-    SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STOPPED_LATE, UNANNOUNCED,
+    ONE_URL, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL, SLOW_CLOCK, SLOW_CLOCKS,
+    STALE_FILE, STALE_FILE_ALONE, STOPPED_LATE, UNANNOUNCED,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::grace::{GRACE, GRACE_OF_THREE};
@@ -63,6 +63,7 @@ use crate::shared::{DOWNGRADE, READ_EXTENDS_OF_THREE, READ_WRITE, READ_WRITE_OF_
 use crate::shared_servers::{
     CONTINUED, CONTINUED_BY_VOTE, CONTINUED_FROM_SNAPSHOT, CONTINUING_FILE, EVICTED,
 };
+use crate::spares::{OUTDATED_SPARE, QUARANTINED_SPARE, SPARE_WITH_ROUTER};
 use crate::transferred::{
     ADOPTED_AGAIN, ADOPTED_IN_OVERLAP, HANDED, HANDED_OF_THREE, RESTORED_VIEWS,
 };
@@ -262,6 +263,8 @@ each_is_caught! { Mutant;
     with_a_lagging_replicas_view: FormerPrimaryViewIgnored in LAGGING_REPLICA,
     without_a_new_wait_after_a_failback: FailbackIgnored in FAILBACK,
     without_a_new_wait_for_a_spare: SpareQuarantineCounts in QUARANTINED_SPARE,
+    with_a_record_that_hides_a_spare: SpareRecordCounts in SPARE_WITH_ROUTER,
+    with_a_spares_view_kept: SpareViewKept in OUTDATED_SPARE,
     without_a_new_wait_after_a_late_announcement: FailbackIgnored in UNANNOUNCED,
     with_a_stored_wait_ignored: RecordIgnored in STALE_FILE,
     with_a_stored_member_count_ignored: RecordIgnored in ONE_URL,

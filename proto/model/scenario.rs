@@ -47,6 +47,8 @@ pub(crate) enum Loss {
     /// The server stops, and its address moves to a spare that a failed change has quarantined at
     /// the start.
     QuarantinedSpare,
+    /// Likewise, but the spare has an earlier view, in which the lost server is the only node.
+    OutdatedSpare,
     /// All data is lost, but the server keeps running.
     Flush,
     /// A replica that had received nothing takes the server's place.
@@ -529,6 +531,10 @@ pub(crate) enum Mutant {
     FailbackIgnored,
     /// A bootstrap counts the time that a spare spent in quarantine before it became the node.
     SpareQuarantineCounts,
+    /// A bootstrap counts that time once a router has quarantined the spare as the member.
+    SpareRecordCounts,
+    /// A router does not replace the view that a spare has stored.
+    SpareViewKept,
     /// A bootstrap ignores the requirements and the view that other processes have stored.
     RecordIgnored,
     /// A bootstrap ignores the view that a server has kept.

@@ -286,9 +286,7 @@ impl Explored {
             Some(Loss::Failover | Loss::SlowFormerPrimary | Loss::FailoverAndFailedCheck) => {
                 world.fail_over(to);
             }
-            Some(Loss::QuarantinedSpare) => {
-                world.nodes[to] = faults::quarantined_spare(&self.first)
-            }
+            Some(Loss::QuarantinedSpare | Loss::OutdatedSpare) => world.nodes[to] = self.spare(to),
             Some(Loss::UnannouncedPromotion) => world.promote_or_announce(),
             Some(Loss::FailoverAndDemotion) => world.fail_over_or_demote(),
             Some(Loss::Failback) => world.fail_over_or_back(),

@@ -415,6 +415,7 @@ impl Explored {
                     | Loss::FailoverAndFailedCheck
                     | Loss::Replacement
                     | Loss::QuarantinedSpare
+                    | Loss::OutdatedSpare
                     | Loss::Durable
                     | Loss::EarlierCluster,
                 ) if world.losses < scenario.losses

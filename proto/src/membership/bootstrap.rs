@@ -139,9 +139,6 @@ impl Bootstrap {
             stopped: None,
         };
         bootstrap.merge_records();
-        for server in &mut bootstrap.servers {
-            server.restart_wait_if_spare(bootstrap.goal.known_view.as_ref());
-        }
         if bootstrap.goal.requirements.is_forced {
             // F1: the abandoned nodes may have granted locks until now.
             bootstrap.restart_wait();
@@ -219,11 +216,7 @@ impl Bootstrap {
             {
                 self.stopped = Some(StopReason::Superseded);
             }
-            let is_replaced = report.status.incarnation != server.status.incarnation;
             server.observe(now, report, self.clock_epoch.0);
-            if is_replaced {
-                server.restart_wait_if_spare(self.goal.known_view.as_ref());
-            }
         }
         (self.observed_at, self.is_outdated) = (asked_at, false);
         self.merge_records();
@@ -308,7 +301,7 @@ impl Bootstrap {
                 return Ok(Step::Observe);
             };
             let mut record = self.goal.record(&server.name, &server.status, required);
-            record.skipped = skipped;
+            record.skipped = Some(skipped);
             let nonce = record.to_nonce(&fresh());
             let keeps_view =
                 self.goal.keep_view_on.contains(&server.name) && server.status.nonce.is_some();
@@ -367,7 +360,7 @@ impl Bootstrap {
         let former_primary = self.former_primary_idle.map(|idle| end_of_wait(idle, wait));
         let mut due = former_primary.unwrap_or_default();
         for server in &self.servers {
-            // T2: the server that stopped last decides. Clocks that run ahead shorten nothing.
+            // T2: the server that stopped last decides.
             due = due.max(server.idle_until(wait, is_first)?);
         }
         Some(if self.is_waived() || self.requirements().wait.is_zero() {

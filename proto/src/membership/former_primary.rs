@@ -5,8 +5,9 @@
 //! mark waits from the start of the server's quarantine. Demotion erases the mark, so a bootstrap
 //! also asks the sentinels about any period that its own checks have not covered.
 
+use crate::membership::quarantine_record::is_quarantined_with;
 use crate::membership::requests::quarantine;
-use crate::node::message::{NodeState, NodeStatus, Request};
+use crate::node::message::{NodeStatus, Request};
 
 /// Ends the nonce of a former primary that served a view until its quarantine.
 const STOPPED: &str = "-stopped";
@@ -32,21 +33,13 @@ pub fn stop(status: &NodeStatus, fresh: &str) -> Option<Request> {
 
 /// Returns true if the server served a view until [`stop`] quarantined it.
 pub fn was_stopped(status: &NodeStatus) -> bool {
-    has_mark(status, STOPPED)
+    is_quarantined_with(status, STOPPED)
 }
 
 /// Returns true if [`stop`] quarantined the server. Another server may have served as its node
 /// since, so its time in quarantine proves nothing.
 pub fn was_bypassed(status: &NodeStatus) -> bool {
-    was_stopped(status) || has_mark(status, BYPASSED)
-}
-
-fn has_mark(status: &NodeStatus, mark: &str) -> bool {
-    let is_marked = status
-        .nonce
-        .as_deref()
-        .is_some_and(|nonce| nonce.ends_with(mark));
-    is_marked && status.standing() == NodeState::Quarantined
+    was_stopped(status) || is_quarantined_with(status, BYPASSED)
 }
 
 #[cfg(test)]

@@ -16,12 +16,18 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::membership::loss_waits::restart_wait;
 use crate::membership::view::View;
-use crate::node::message::{NodeStatus, Nonce};
+use crate::node::message::{NodeState, NodeStatus, Nonce};
 
 /// The nonce suffix used by a process that knows no earlier cluster. The same in every version.
 const NEW_CLUSTER: &str = "-new";
 
+/// The suffix of a joining node's nonce, which has no record.
+const JOINING: &str = "-joining";
+
 const FORCED: &str = "force";
+
+/// The value of `SKIPPED_MS` if none of the time in quarantine counts.
+const ALL: &str = "all";
 
 /// What a bootstrap must respect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -79,8 +85,9 @@ pub struct QuarantineRecord {
     /// What a bootstrap must respect.
     pub requirements: Requirements,
     /// Time in quarantine, by the server's clock, that does not count toward the wait: other
-    /// servers may have granted locks during that time.
-    pub skipped: Duration,
+    /// servers may have granted locks during that time. `None` means all of it, until a bootstrap
+    /// restarts the wait.
+    pub skipped: Option<Duration>,
     /// A hash of the name of the node that the server was quarantined as.
     node: u32,
 }
@@ -90,7 +97,7 @@ impl QuarantineRecord {
     pub fn new(name: &str, requirements: Requirements) -> Self {
         Self {
             requirements,
-            skipped: Duration::ZERO,
+            skipped: Some(Duration::ZERO),
             node: name_hash(name),
         }
     }
@@ -122,7 +129,10 @@ impl QuarantineRecord {
         let wait = millis(fields.next()?)?;
         let members = fields.next()?.parse().ok()?;
         let node = u32::from_str_radix(fields.next()?, 16).ok()?;
-        let skipped = millis(fields.next()?)?;
+        let skipped = match fields.next()? {
+            ALL => None,
+            field => Some(millis(field)?),
+        };
         // A seal appends to the last field, so the nonce of a sealed server has no record.
         let is_forced = match fields.next() {
             None => false,
@@ -160,7 +170,10 @@ impl QuarantineRecord {
             members,
             is_forced,
         } = self.requirements;
-        let (wait, node, skipped) = (wait.as_millis(), self.node, self.skipped.as_millis());
+        let (wait, node) = (wait.as_millis(), self.node);
+        let skipped = self
+            .skipped
+            .map_or(ALL.into(), |it| it.as_millis().to_string());
         let mut nonce = format!("{fresh}~{epoch}~{wait}~{members}~{node:x}~{skipped}");
         if is_forced {
             nonce.extend(["~", FORCED]);
@@ -176,6 +189,34 @@ impl QuarantineRecord {
 pub fn is_for_new_cluster(status: &NodeStatus) -> bool {
     let nonce = status.nonce.as_deref();
     status.serving.is_none() && nonce.is_some_and(|nonce| nonce.ends_with(NEW_CLUSTER))
+}
+
+/// Returns the nonce for a joining node. `fresh` must never have been used.
+pub fn joining_nonce(fresh: &str) -> Nonce {
+    format!("{fresh}{JOINING}").into()
+}
+
+/// Returns true if the server is quarantined as a joining node (P10).
+pub fn is_joining(status: &NodeStatus) -> bool {
+    is_quarantined_with(status, JOINING)
+}
+
+/// Returns true if the server is quarantined under a nonce that ends in `suffix`.
+pub(super) fn is_quarantined_with(status: &NodeStatus, suffix: &str) -> bool {
+    let nonce = status.nonce.as_deref();
+    status.standing() == NodeState::Quarantined && nonce.is_some_and(|it| it.ends_with(suffix))
+}
+
+/// Returns the [skipped time](QuarantineRecord::skipped) that the server's next record must keep,
+/// because a quarantined server goes on counting from the earlier start (T2).
+pub(super) fn skipped_time(status: &NodeStatus) -> Option<Duration> {
+    if is_joining(status) {
+        // It may be left over from a failed change, and have only just replaced a member's server.
+        return None;
+    }
+    QuarantineRecord::from_status(status)
+        .filter(|_| status.standing() == NodeState::Quarantined)
+        .map_or(Some(Duration::ZERO), |record| record.skipped)
 }
 
 /// Returns true if `servers` are exactly the nodes that remain after an unfinished `force` (F2).
@@ -221,10 +262,11 @@ mod tests {
         for (requirements, text) in [
             (requirements(0, 30, 1, false), "0~30000~1~NODE~7-new"),
             (requirements(9, 40, 3, false), "9~40000~3~NODE~7"),
+            (requirements(9, 40, 3, false), "9~40000~3~NODE~all"),
             (requirements(9, 40, 2, true), "9~40000~2~NODE~7~force"),
         ] {
             let mut record = QuarantineRecord::new("a", requirements);
-            record.skipped = Duration::from_millis(7);
+            record.skipped = text.contains("~7").then_some(Duration::from_millis(7));
             let nonce = record.to_nonce("f");
             assert_eq!(*nonce, format!("f~{}", text.replace("NODE", &node)));
             assert!(record.is_for("a") && !record.is_for("b"));

@@ -864,12 +864,20 @@ mod tests {
         let mut script = Script::new(Goal::Keep, stable(4, &OLD));
         script.serve(&["a", "c"]);
         let mut record = QuarantineRecord::new("b", Requirements::default());
-        record.skipped = TTL;
-        script.sees("b", quarantined(&record.to_nonce("earlier")));
-        let [(_, Request::QuarantineWithView { nonce, .. })] = &script.reports()[..] else {
-            panic!("b was not quarantined again");
-        };
-        assert_eq!(QuarantineRecord::from_nonce(nonce).unwrap().skipped, TTL);
+        record.skipped = Some(TTL);
+        for (earlier, skipped) in [
+            (record.to_nonce("earlier"), Some(TTL)),
+            ("spare-joining".into(), None),
+        ] {
+            script.sees("b", quarantined(&earlier));
+            let [(_, Request::QuarantineWithView { nonce, .. })] = &script.reports()[..] else {
+                panic!("b was not quarantined again");
+            };
+            assert_eq!(
+                QuarantineRecord::from_nonce(nonce).unwrap().skipped,
+                skipped
+            );
+        }
     }
 
     #[test]
@@ -1056,10 +1064,10 @@ mod tests {
         let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         script.serve(&OLD);
         script.sees("d", absent());
-        let request = quarantine_with_view(&absent(), "fresh 1".into(), &stable(4, &OLD));
+        let request = quarantine_with_view(&absent(), "fresh 1-joining".into(), &stable(4, &OLD));
         assert_eq!(script.reports(), [("d".into(), request)]);
-        script.sees("d", quarantined("fresh 1"));
-        let nonces = nonces_but(&OLD, &[("d", "fresh 1")]);
+        script.sees("d", quarantined("fresh 1-joining"));
+        let nonces = nonces_but(&OLD, &[("d", "fresh 1-joining")]);
         let next = View::joint(5, topology(&OLD), topology(&NEW), 5, &nonces).unwrap();
         assert_same(&script.proposes(), &next);
     }
@@ -1108,7 +1116,7 @@ mod tests {
         script.sees("d", serving("old", view_id(3)));
         let request = quarantine_with_view(
             &serving("old", view_id(3)),
-            "fresh 1".into(),
+            "fresh 1-joining".into(),
             &stable(4, &OLD),
         );
         assert_eq!(script.reports(), [("d".into(), request)]);

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::membership::former_primary::was_bypassed;
-use crate::membership::identity::identifies;
-use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
+use crate::membership::quarantine_record::{
+    QuarantineRecord, Requirements, is_for_new_cluster, skipped_time,
+};
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
-use crate::membership::view::View;
 use crate::node::message::{NodeState, NodeStatus, Nonce, PriorState};
 use crate::time::{Instant, certainly_passed};
 
@@ -55,8 +55,7 @@ impl Server {
         Self {
             name,
             served_epoch: status.serving.map_or(0, |view| view.epoch),
-            // T9: another server may have served as this node until now.
-            must_restart_wait: was_bypassed(&status),
+            must_restart_wait: may_be_new_to_node(&status),
             status,
             unchanged_since: now,
             is_vote_checked: false,
@@ -115,29 +114,10 @@ impl Server {
         (self.history, self.idle, self.must_restart_wait) = (None, None, true);
     }
 
-    /// Restarts the wait if the server was not quarantined as its node in `view`, but for example
-    /// as a joining one. Another server may have been the node until now (T2).
-    pub(super) fn restart_wait_if_spare(&mut self, view: Option<&View>) {
-        if let Some(view) = view
-            && let Some(node) = view.index_of(&self.name)
-            && self.has_unknown_cluster()
-            && !identifies(view, node, &self.status)
-        {
-            self.restart_wait();
-        }
-    }
-
     /// Returns the time to skip in the server's next record. `None` until the history is read.
     pub(super) fn skipped(&self) -> Option<Duration> {
-        if !self.is_quarantined() {
-            // The server starts counting with this quarantine.
-            return Some(Duration::ZERO);
-        }
-        if !self.must_restart_wait {
-            return Some(
-                self.record()
-                    .map_or(Duration::ZERO, |record| record.skipped),
-            );
+        if !(self.must_restart_wait && self.is_quarantined()) {
+            return skipped_time(&self.status);
         }
         let (_, history) = self.history?;
         Some(history.prior.quarantined_for.unwrap_or_default())
@@ -166,7 +146,7 @@ impl Server {
             // of the change.
             *self = Self {
                 served_epoch: self.served_epoch,
-                must_restart_wait: self.must_restart_wait || was_bypassed(&report.status),
+                must_restart_wait: self.must_restart_wait || may_be_new_to_node(&report.status),
                 ..Self::new(std::mem::take(&mut self.name), report.status, now)
             };
         } else if let Some(history) = report.history.filter(|_| self.needs_history()) {
@@ -211,6 +191,11 @@ impl Server {
         let by_data_age = data_age.map(|age| end_of_wait((read_at, certainly_passed(age)), wait));
         Some(by_data_age.map_or(by_quarantine, |due| due.min(by_quarantine)))
     }
+}
+
+/// Returns true if another server may have served as the node during this one's quarantine (T2, T9).
+fn may_be_new_to_node(status: &NodeStatus) -> bool {
+    was_bypassed(status) || skipped_time(status).is_none()
 }
 
 /// Returns `at - counted`, the start of a server's idle period, in nanoseconds. The result is

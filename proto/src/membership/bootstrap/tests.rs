@@ -6,7 +6,7 @@ mod servers;
 
 use self::servers::Servers;
 use super::*;
-use crate::membership::quarantine_record::QuarantineRecord;
+use crate::membership::quarantine_record::{QuarantineRecord, joining_nonce};
 use crate::membership::recovery::epoch_from_time;
 use crate::membership::topology::{PermitLimit, Topology};
 use crate::membership::transition::adopt;
@@ -154,7 +154,7 @@ fn a_spare_gets_no_credit_for_its_earlier_quarantine() {
         let request = Request::Quarantine {
             expected_nonce: None,
             expected_view: None,
-            nonce: "joining".into(),
+            nonce: joining_nonce("spare"),
         };
         assert_eq!(spare.apply(servers.now, &request), Reply::Done);
         servers.now = servers.now + secs(900);
@@ -398,7 +398,7 @@ fn a_later_view_of_a_former_primary_is_stored_for_the_next_bootstrap() {
     assert_eq!(document, Reply::Document(Some(later.document().clone())));
     let record = QuarantineRecord::from_status(&servers.status(0)).unwrap();
     assert_eq!(record.requirements, Requirements::from_view(&later));
-    assert_eq!(record.skipped, secs(3600));
+    assert_eq!(record.skipped, Some(secs(3600)));
 }
 
 #[test]

@@ -15,7 +15,9 @@ use ringlock_ring::NodeIndex;
 use crate::membership::foreign_views::ForeignViews;
 use crate::membership::loss_waits::{exclusion_wait, expiry_wait};
 use crate::membership::placeholder::{excluded_at, min_record_epoch, placeholder, replaces};
-use crate::membership::quarantine_record::{QuarantineRecord, Requirements, is_for_new_cluster};
+use crate::membership::quarantine_record::{
+    QuarantineRecord, Requirements, is_for_new_cluster, is_joining, joining_nonce, skipped_time,
+};
 use crate::membership::requests::{quarantine, quarantine_with_view};
 use crate::membership::seal::{has_all_entries, is_sealed, unsealed};
 use crate::membership::transition::Transition;
@@ -184,6 +186,7 @@ impl Transition {
                 nonce != listed
                     && (is_canceled
                         || is_for_new_cluster(status)
+                        || is_joining(status)
                         || self.is_outdated(listed, status))
             }
             (NodeState::Quarantined, None) => false,
@@ -207,7 +210,7 @@ impl Transition {
     pub(super) fn quarantine(&self, name: &str, status: &NodeStatus, fresh: Nonce) -> Request {
         let Some(node) = self.view.index_of(name) else {
             // P10: even if the change never begins, files that name this server lead to the cluster.
-            return quarantine_with_view(status, fresh, &self.view);
+            return quarantine_with_view(status, joining_nonce(&fresh), &self.view);
         };
         match &status.nonce {
             Some(own)
@@ -221,12 +224,7 @@ impl Transition {
                 let recorded = QuarantineRecord::from_status(status);
                 let required = recorded.map_or(own, |record| record.requirements.merge(own));
                 let mut record = QuarantineRecord::new(name, required);
-                // T2: a server that is already quarantined keeps counting from the earlier start.
-                let is_counting = status.standing() == NodeState::Quarantined;
-                record.skipped = recorded
-                    .filter(|_| is_counting)
-                    .map(|it| it.skipped)
-                    .unwrap_or_default();
+                record.skipped = skipped_time(status);
                 let nonce = record.to_nonce(&fresh);
                 // T2, T11: only the server's own view tells later processes that it was retired, or
                 // about a conflict or stricter settings.

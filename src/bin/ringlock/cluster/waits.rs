@@ -74,7 +74,7 @@ impl ClusterSnapshot<'_> {
             let seen = report.seen.as_ref().ok()?;
             let record = QuarantineRecord::from_status(&seen.status)?;
             wait = wait.max(with_drift_margin(record.requirements.wait));
-            waited = waited.min(seen.quarantined_for?.saturating_sub(record.skipped));
+            waited = waited.min(seen.quarantined_for?.saturating_sub(record.skipped?));
         }
         wait.checked_sub(waited)
     }
