@@ -361,9 +361,14 @@ impl Explored {
             let latest = latest_document(homes.map(|home| &*world.nodes[home]));
             run.bootstrap.on_joining_nodes(latest.filter(|_| is_asked));
         }
-        let has_router = matches!(self.source(who), Source::OutdatedForce(_))
-            || self.scenario.loss == Some(Loss::OutdatedSpare);
-        if has_router && matches!(run.bootstrap.next(fresh), Ok(Step::Wait(_))) {
+        let is_waiting = || matches!(run.bootstrap.next(fresh), Ok(Step::Wait(_)));
+        let is_polled = match (self.source(who), self.scenario.loss) {
+            (Source::OutdatedForce(_), _) => is_waiting(),
+            // A spare's wait begins with the first observation.
+            (_, Some(Loss::OutdatedSpare)) => run.nonces == 0 || is_waiting(),
+            _ => false,
+        };
+        if is_polled {
             // D12: a router polls the servers during the wait.
             self.read_nodes(world, 0);
             let _ = self.act(world, 0);

@@ -54,6 +54,7 @@ mod sealed;
 mod serve_status;
 mod snapshots;
 mod sources;
+mod spares;
 mod split_brain;
 mod tcp_server;
 mod testbed;

@@ -20,7 +20,7 @@ const KINDS: [(InjectFault, &str); 5] = [
     (loading, "still loading its data"),
 ];
 
-fn run(server: &RedisServer, command: &[&str]) {
+pub(crate) fn run(server: &RedisServer, command: &[&str]) {
     let done = redis::cmd(command[0])
         .arg(&command[1..])
         .exec(&mut server.client());
