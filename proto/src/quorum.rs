@@ -222,6 +222,12 @@ impl Placement {
             .filter(|group| !group.is_empty())
     }
 
+    /// Returns the old group of a joint view, or the only group of a stable one.
+    #[inline]
+    pub(crate) fn old_group(&self) -> VoterSet {
+        self.groups().next().unwrap_or_default()
+    }
+
     /// Returns the voters of all groups.
     #[inline]
     pub const fn voters(&self) -> VoterSet {

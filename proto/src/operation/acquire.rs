@@ -113,7 +113,7 @@ impl Attempt {
     fn start(&mut self, probes: Vec<NodeIndex>) -> AttemptEffects {
         // G2: in a joint view, ask the old group first. Otherwise a contender could take the key on
         // the new replicas and keep the current holder from moving its lease there.
-        self.asked = self.params.old_group();
+        self.asked = self.params.placement.old_group();
         self.pending_probes = probes.len();
         Effects {
             send: Some((Step::Main, self.asked)),
@@ -262,7 +262,9 @@ impl Attempt {
     fn ask_new_group(&mut self) -> AttemptEffects {
         let placement = self.params.placement;
         let unasked = placement.voters().minus(self.asked);
-        let is_old_won = self.granted.has_majority_of(self.params.old_group());
+        let is_old_won = self
+            .granted
+            .has_majority_of(self.params.placement.old_group());
         if unasked.is_empty() || !is_old_won {
             return Effects::default();
         }

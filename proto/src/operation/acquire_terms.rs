@@ -35,18 +35,12 @@ pub struct AcquireParams {
 }
 
 impl AcquireParams {
-    /// Returns the old group of a joint placement, or the only group of a stable one.
-    #[inline]
-    pub(super) fn old_group(&self) -> VoterSet {
-        self.placement.groups().next().unwrap_or_default()
-    }
-
     /// Returns true if an adoption may create a missing entry on the node `to` (H2).
     ///
     /// The old group must prove that the lease is still held. The lease may not have been carried
     /// over to the new group yet.
     pub(super) fn may_create_on(&self, to: Voter) -> bool {
-        self.is_adoption() && !self.old_group().contains(to)
+        self.is_adoption() && !self.placement.old_group().contains(to)
     }
 
     /// Returns true if the attempt adopts a lease. SWAP keeps an entry's expiry, so that a failed
@@ -181,7 +175,7 @@ impl Denied {
 /// Returns true if a handed-over lease is lost when the voters `without_entry` do not have it. The
 /// new group proves no loss: it may have the entries of a failed adoption.
 pub(super) fn is_lease_lost(placement: &Placement, without_entry: VoterSet) -> bool {
-    let old = placement.groups().next().unwrap_or_default();
+    let old = placement.old_group();
     !old.minus(without_entry).has_majority_of(old)
 }
 
