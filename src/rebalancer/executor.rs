@@ -51,6 +51,8 @@ pub(crate) struct Executor<'a> {
     is_outdating: bool,
     /// Whether the executor only cancels the seals of the awaited members.
     is_unsealing: bool,
+    /// Whether the executor waits for a member that becomes unreachable during its quarantine.
+    is_readmitting_all: bool,
 }
 
 impl<'a> Executor<'a> {
@@ -74,6 +76,7 @@ impl<'a> Executor<'a> {
             awaited: BTreeSet::new(),
             is_outdating: false,
             is_unsealing: false,
+            is_readmitting_all: false,
         }
     }
 
@@ -81,6 +84,13 @@ impl<'a> Executor<'a> {
     pub(crate) fn awaiting(mut self, nodes: BTreeSet<String>) -> Self {
         self.awaited = nodes;
         self
+    }
+
+    /// Awaits these members. If there are none, awaits every member that it finds in quarantine, but
+    /// finishes without one that stays unreachable for the blocked timeout.
+    pub(crate) fn readmitting(mut self, nodes: BTreeSet<String>) -> Self {
+        self.is_readmitting_all = nodes.is_empty();
+        self.awaiting(nodes)
     }
 
     /// Cancels the seals of these members, and awaits them. `seal_of` can limit that to one seal.
@@ -134,8 +144,8 @@ impl<'a> Executor<'a> {
             if self.is_overtaken() {
                 return Err(self.stopped().await);
             }
-            let start = (self.from.id(), self.begun);
-            let announce = |next: &Action| progress(&progress_at(start, &view, next));
+            let (start, missing) = ((self.from.id(), self.begun), self.missing());
+            let announce = |next: &Action| progress(&progress_at(start, &view, next, &missing));
             let stepped = driver::step(&mut self.transition, &handles, announce).await?;
             let pause = match stepped.next {
                 None => FAST_POLL_INTERVAL,
@@ -158,6 +168,10 @@ impl<'a> Executor<'a> {
                 }
                 Some(Action::Done) => match self.missing() {
                     nodes if nodes.is_empty() => return Ok(self.report().await),
+                    _ if self.is_readmitting_all && self.has_timed_out() => {
+                        return Ok(self.report().await);
+                    }
+                    _ if self.is_readmitting_all => POLL_INTERVAL,
                     nodes => self.retry_delay(RebalanceError::Blocked { nodes })?,
                 },
                 Some(Action::Superseded) => return Err(self.stopped().await),
@@ -271,26 +285,28 @@ impl<'a> Executor<'a> {
 
     /// Returns the awaited members that do not serve the view.
     fn missing(&self) -> Vec<(String, Obstacle)> {
-        if self.awaited.is_empty() {
-            return Vec::new();
-        }
+        let is_pending = |name: &str| {
+            self.transition
+                .pending_readmissions()
+                .any(|(it, _)| it == name)
+        };
         let mut missing = self.transition.members_not_serving();
-        missing.retain(|(name, _)| self.awaited.contains(name));
+        missing.retain(|(name, _)| {
+            self.awaited.contains(name) || self.is_readmitting_all && is_pending(name)
+        });
         missing
+    }
+
+    /// Records that the change is blocked. Returns true once that has lasted for the timeout.
+    fn has_timed_out(&mut self) -> bool {
+        let (now, timeout) = (clock::now(), self.rebalancer.blocked_timeout);
+        now >= *self.blocked_since.get_or_insert(now) + timeout.unwrap_or(DEFAULT_BLOCKED_TIMEOUT)
     }
 
     /// Returns the delay before retrying a blocked step, or `error` once the change has been
     /// blocked for longer than its timeout.
     fn retry_delay(&mut self, error: RebalanceError) -> Result<Duration, RebalanceError> {
-        let now = clock::now();
-        let since = *self.blocked_since.get_or_insert(now);
-        if now
-            >= since
-                + self
-                    .rebalancer
-                    .blocked_timeout
-                    .unwrap_or(DEFAULT_BLOCKED_TIMEOUT)
-        {
+        if self.has_timed_out() {
             return Err(error);
         }
         let is_behind = |(_, obstacle): &(String, Obstacle)| {
@@ -324,8 +340,13 @@ impl<'a> Executor<'a> {
 }
 
 /// Returns the progress of a change that started at `begun` in view `from`, and is about to execute
-/// `step` in `view`.
-fn progress_at((from, begun): (ViewId, Instant), view: &View, step: &Action) -> Progress {
+/// `step` in `view`. `missing` are the awaited members that do not serve it.
+fn progress_at(
+    (from, begun): (ViewId, Instant),
+    view: &View,
+    step: &Action,
+    missing: &[(String, Obstacle)],
+) -> Progress {
     let now = clock::now();
     let (phase, remaining) = match step {
         Action::Wait { until, reason } => {
@@ -336,6 +357,7 @@ fn progress_at((from, begun): (ViewId, Instant), view: &View, step: &Action) -> 
             (phase, Some(until.saturating_since(now)))
         }
         Action::Blocked(nodes) => (Phase::Blocked(nodes.clone()), None),
+        Action::Done if !missing.is_empty() => (Phase::Blocked(missing.to_vec()), None),
         _ if view.next().is_some() => (Phase::Joint, None),
         _ if view.id() == from => (Phase::Beginning, None),
         _ => (Phase::Settling, None),

@@ -17,7 +17,8 @@ impl Rebalancer {
     /// within `max_ttl + view_lease`, so that each would restart the wait and none would finish it.
     ///
     /// The call succeeds once all of `nodes` serve the view or, if `nodes` is empty, once every
-    /// reachable member does. `progress` reports the remaining time.
+    /// reachable member does. A member that becomes unreachable during its quarantine gets the blocked
+    /// timeout to return. `progress` reports the remaining time.
     ///
     /// In quorum mode, the call waits another `max_ttl` if a member is readmitted during the call,
     /// but not for one that was readmitted earlier. By then keep-alive has restored held leases on
@@ -44,7 +45,7 @@ impl Rebalancer {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
         }
         let mut report = Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
-            .awaiting(nodes)
+            .readmitting(nodes)
             .run(&mut progress)
             .await?;
         let view = self.leases.membership.read(|nodes| Arc::clone(&nodes.view));

@@ -92,10 +92,7 @@ impl Testbed {
             lines,
             stderr: String::new(),
         };
-        while !running.stderr.contains(what) {
-            let read = running.lines.read_line(&mut running.stderr).unwrap();
-            assert_ne!(read, 0, "{}", running.stderr);
-        }
+        running.wait_for(what);
         running
     }
 
@@ -113,6 +110,14 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    /// Waits until the command has printed `what` to stderr.
+    pub(crate) fn wait_for(&mut self, what: &str) {
+        while !self.stderr.contains(what) {
+            let read = self.lines.read_line(&mut self.stderr).unwrap();
+            assert_ne!(read, 0, "{}", self.stderr);
+        }
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }

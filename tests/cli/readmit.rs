@@ -1,18 +1,17 @@
-//! When `readmit --wait` bootstraps a cluster, and which one.
+//! What `readmit --wait` waits for, when it bootstraps a cluster, and which one.
 
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy};
 
 use crate::membership::SHORT;
+use crate::refusing;
 use crate::snapshots::succeed;
 use crate::testbed::Testbed;
 
 const READMIT: [&str; 2] = ["readmit", "--wait"];
 
 fn require_replicas(server: &RedisServer, count: &str) {
-    let mut config = redis::cmd("CONFIG");
-    config.arg(&["SET", "min-replicas-to-write", count]);
-    config.exec(&mut server.client()).unwrap();
+    refusing::run(server, &["CONFIG", "SET", "min-replicas-to-write", count]);
 }
 
 #[test]
@@ -75,6 +74,27 @@ fn a_named_node_is_waited_for_although_no_node_serves() {
     testbed.servers[0].kill();
     let running = testbed.begin(&["readmit", "a", "--wait"], "waiting for node a");
     testbed.servers[0].spawn();
+    let run = running.end();
+    assert_eq!(run.code, 0, "{run:?}");
+}
+
+#[test]
+fn a_node_that_stalls_in_quarantine_is_waited_for_up_to_the_patience() {
+    let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"3s\"\nview_lease = \"300ms\"");
+    testbed.servers[2].restart();
+    let stall = |patience| {
+        let command = ["readmit", "--wait", "--patience", patience];
+        let mut running = testbed.begin(&command, "waiting for nodes to be readmitted");
+        testbed.servers[2].freeze();
+        running.wait_for("node c");
+        running
+    };
+    let run = stall("1s").end();
+    assert_eq!(run.code, 4, "{run:?}");
+    testbed.servers[2].thaw();
+
+    let running = stall("60s");
+    testbed.servers[2].thaw();
     let run = running.end();
     assert_eq!(run.code, 0, "{run:?}");
 }

@@ -305,7 +305,7 @@ fn absent(seen: &Inspection<'_>, node: &Node) -> String {
         "it has no state: it is new, or lost its data".into()
     } else if has_evicted_since_stamp(&seen.status) {
         format!(
-            "it has evicted keys, possibly locks, and grants nothing for max_ttl from when a router notices that; if it keeps evicting: {EVICTION_CHOICES}"
+            "it has evicted keys, possibly locks, and grants nothing for max_ttl (plus view_lease with several nodes) from when a router notices that; if it keeps evicting: {EVICTION_CHOICES}"
         )
     } else if seen.is_sealed() {
         "it was sealed and has restarted: a router that has run since before the seal readmits it at once, any other after max_ttl; a seal works for only one restart".into()

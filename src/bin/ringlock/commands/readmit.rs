@@ -24,8 +24,8 @@ use crate::progress::{ProgressReporter, RENEWING};
 /// A node that restarted empty is quarantined until every lock that it may have held has expired; a
 /// running router then readmits it. Processes that exit before max_ttl + view_lease, such as cron
 /// jobs, restart the wait each time, whereas this command can wait it out. It exits with 0 when the
-/// nodes are serving and renewed leases are stored on them, so that the next server can be
-/// restarted, and with 4 if some nodes are unavailable.
+/// nodes are serving and no longer settling, and with 4 if some are unavailable. That does not show
+/// that another server can be restarted without losing leases: use `ringlock seal` for that.
 ///
 /// With --wait it also bootstraps a cluster in which half or more of the nodes lost their data,
 /// unless init or RINGLOCK_INIT is never. If no server has a stored view, that needs a
@@ -33,7 +33,7 @@ use crate::progress::{ProgressReporter, RENEWING};
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// The nodes to readmit; all members by default. --wait waits for an unreachable server only if
-    /// its node is listed here.
+    /// its node is listed here, or its quarantine is already being waited out.
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
 
@@ -60,7 +60,7 @@ struct Readmitted {
     settled_in: Option<Duration>,
 }
 
-#[derive(Clone, Serialize)]
+#[derive(Serialize)]
 struct UnavailableNode {
     node: String,
     state: State,
