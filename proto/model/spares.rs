@@ -60,7 +60,7 @@ impl Explored {
         let request = Request::QuarantineWithView {
             expected_nonce: None,
             expected_view: None,
-            nonce: joining_nonce("nonce-spare"),
+            nonce: joining_nonce("nonce-spare", view.id().epoch),
             epoch: view.id().epoch,
             document: view.document().clone(),
         };

@@ -43,7 +43,7 @@ pub(super) async fn verify_aliases(
         .await?)
 }
 
-/// Fails if one of the `servers` outside `view` serves nothing at the moment, but is a member of
+/// Fails if one of the `servers` outside `view` serves nothing at the moment, but belongs to
 /// another cluster.
 pub(super) async fn check_stored_views(
     view: &View,
@@ -51,8 +51,17 @@ pub(super) async fn check_stored_views(
 ) -> Result<(), RebalanceError> {
     servers.retain(|(it, status)| view.index_of(&it.name).is_none() && status.served().is_none());
     let stored = documents::read(servers).await?;
-    match stored.iter().find(|it| it.belongs_elsewhere(view)) {
-        Some(found) => Err(member_of_other_cluster(&found.node, found.view.id())),
+    match stored.iter().find(|it| !it.may_join(view)) {
+        Some(found) if found.belongs_elsewhere(view) => {
+            Err(member_of_other_cluster(&found.node, found.view.id()))
+        }
+        Some(found) => Err(RebalanceError::Newcomer {
+            name: found.node.clone(),
+            reason: format!(
+                "another cluster (view {}) has quarantined it, for example to add it: choose another server, or abort that cluster's change and empty this one",
+                found.view.id()
+            ),
+        }),
         None => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! A server that failed to join the cluster later gets a member's address.
+//! Later uses of a server that failed to join a cluster.
 
 use crate::lowered_epochs::record;
 use crate::membership::SHORT;
@@ -6,23 +6,24 @@ use crate::refusing;
 use crate::snapshots::{change, succeed};
 use crate::testbed::Testbed;
 
-#[test]
-fn a_router_replaces_the_old_view_on_a_server_that_failed_to_join() {
-    let mut testbed = Testbed::short(5, 1, 1);
+/// Returns the change that adds the server at `first` and the next one.
+fn add(testbed: &Testbed, first: usize) -> String {
     let urls = testbed.urls();
-    let add = |first: usize| {
-        format!(
-            "add b --url {} --and add c --url {}",
-            urls[first],
-            urls[first + 1]
-        )
-    };
+    format!(
+        "add b --url {} --and add c --url {}",
+        urls[first],
+        urls[first + 1]
+    )
+}
+
+/// Leaves the server at `spare` in quarantine, because the next one rejects writes.
+fn fail_to_add(testbed: &Testbed, spare: usize) {
     succeed(
-        &testbed,
-        &format!("ringlock plan {} --out plan.json", add(3)),
+        testbed,
+        &format!("ringlock plan {} --out plan.json", add(testbed, spare)),
     );
     refusing::run(
-        &testbed.servers[4],
+        &testbed.servers[spare + 1],
         &["CONFIG", "SET", "min-replicas-to-write", "1"],
     );
     let run = testbed.shell("ringlock apply plan.json --patience 200ms");
@@ -30,8 +31,29 @@ fn a_router_replaces_the_old_view_on_a_server_that_failed_to_join() {
         run.code == 3 && run.stderr.contains("c answers, but refuses"),
         "{run:?}"
     );
-    change(&testbed, &add(1));
-    testbed.configure(&urls[..3], 1, SHORT);
+}
+
+#[test]
+fn another_cluster_accepts_it_only_once_it_is_empty() {
+    let (testbed, other) = (Testbed::short(3, 1, 1), Testbed::short(1, 1, 1));
+    let plan = format!("ringlock plan add b --url {}", testbed.urls()[1]);
+    succeed(&other, &format!("{plan} --out plan.json"));
+    fail_to_add(&testbed, 1);
+    for command in [&plan, "ringlock apply plan.json"] {
+        let run = other.shell(command);
+        let is_explained = format!("{}{}", run.stdout, run.stderr).contains("has quarantined it");
+        assert!(run.code != 0 && is_explained, "{run:?}");
+    }
+    testbed.servers[1].flush();
+    succeed(&other, "ringlock apply plan.json");
+}
+
+#[test]
+fn a_router_replaces_its_old_view_when_it_gets_a_members_address() {
+    let mut testbed = Testbed::short(5, 1, 1);
+    fail_to_add(&testbed, 3);
+    change(&testbed, &add(&testbed, 1));
+    testbed.configure(&testbed.urls()[..3], 1, SHORT);
 
     testbed.servers[0].kill();
     let address = testbed.servers[0].socket();

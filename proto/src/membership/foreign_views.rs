@@ -44,10 +44,17 @@ impl ServerView {
         }
     }
 
-    /// Returns true if the server is a member of a cluster that is unrelated to `own`, and so must
-    /// not join `own` (P10). It may only be sealed, or waiting for its readmission.
+    /// Returns true if the server is a member of a cluster that is unrelated to `own`. It may only be
+    /// sealed, or waiting for its readmission.
     pub fn belongs_elsewhere(&self, own: &View) -> bool {
         !self.is_referral() && origin(self.view.cluster()) != origin(own.cluster())
+    }
+
+    /// Returns true if the server may join the cluster of `own` (P10). An unrelated cluster must have
+    /// retired it, because that cluster can admit a quarantined server at any time.
+    pub fn may_join(&self, own: &View) -> bool {
+        let is_retired = self.status.serving.is_some() && self.is_referral();
+        is_retired || origin(self.view.cluster()) == origin(own.cluster())
     }
 
     /// Returns true if the server is outside `served`, and a member of an unrelated cluster that has

@@ -21,7 +21,7 @@ use crate::node::message::{NodeState, NodeStatus, Nonce};
 /// The nonce suffix used by a process that knows no earlier cluster. The same in every version.
 const NEW_CLUSTER: &str = "-new";
 
-/// The suffix of a joining node's nonce, which has no record.
+/// The suffix of a joining node's nonce, which has an epoch but no record.
 const JOINING: &str = "-joining";
 
 const FORCED: &str = "force";
@@ -191,9 +191,17 @@ pub fn is_for_new_cluster(status: &NodeStatus) -> bool {
     status.serving.is_none() && nonce.is_some_and(|nonce| nonce.ends_with(NEW_CLUSTER))
 }
 
-/// Returns the nonce for a joining node. `fresh` must never have been used.
-pub fn joining_nonce(fresh: &str) -> Nonce {
-    format!("{fresh}{JOINING}").into()
+/// Returns the nonce for a node that joins the view of `epoch`. `fresh` must never have been used.
+pub fn joining_nonce(fresh: &str, epoch: u32) -> Nonce {
+    format!("{fresh}~{epoch}{JOINING}").into()
+}
+
+/// Returns the latest epoch that the process which quarantined the server knew, if the nonce shows it.
+pub(super) fn quarantine_epoch(status: &NodeStatus) -> Option<u32> {
+    match status.nonce.as_deref()?.strip_suffix(JOINING) {
+        Some(rest) => rest.rsplit_once('~')?.1.parse().ok(),
+        None => Some(QuarantineRecord::from_status(status)?.requirements.epoch),
+    }
 }
 
 /// Returns true if the server is quarantined as a joining node (P10).

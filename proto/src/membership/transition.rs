@@ -867,7 +867,7 @@ mod tests {
         record.skipped = Some(TTL);
         for (earlier, skipped) in [
             (record.to_nonce("earlier"), Some(TTL)),
-            ("spare-joining".into(), None),
+            ("spare~4-joining".into(), None),
         ] {
             script.sees("b", quarantined(&earlier));
             let [(_, Request::QuarantineWithView { nonce, .. })] = &script.reports()[..] else {
@@ -1060,14 +1060,29 @@ mod tests {
     }
 
     #[test]
+    fn a_joining_node_does_not_keep_an_outdated_quarantine() {
+        for earlier in ["x~3-joining", "x-new", "x~3~1000~3~d~0"] {
+            let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
+            script.serve(&OLD);
+            script.sees("d", quarantined(earlier));
+            let request = quarantine_with_view(
+                &quarantined(earlier),
+                "fresh 1~4-joining".into(),
+                &stable(4, &OLD),
+            );
+            assert_eq!(script.reports(), [("d".into(), request)]);
+        }
+    }
+
+    #[test]
     fn a_joining_node_is_quarantined_before_the_joint_view() {
         let mut script = Script::new(reach(&OLD, &NEW), stable(4, &OLD));
         script.serve(&OLD);
         script.sees("d", absent());
-        let request = quarantine_with_view(&absent(), "fresh 1-joining".into(), &stable(4, &OLD));
+        let request = quarantine_with_view(&absent(), "fresh 1~4-joining".into(), &stable(4, &OLD));
         assert_eq!(script.reports(), [("d".into(), request)]);
-        script.sees("d", quarantined("fresh 1-joining"));
-        let nonces = nonces_but(&OLD, &[("d", "fresh 1-joining")]);
+        script.sees("d", quarantined("fresh 1~4-joining"));
+        let nonces = nonces_but(&OLD, &[("d", "fresh 1~4-joining")]);
         let next = View::joint(5, topology(&OLD), topology(&NEW), 5, &nonces).unwrap();
         assert_same(&script.proposes(), &next);
     }
@@ -1116,7 +1131,7 @@ mod tests {
         script.sees("d", serving("old", view_id(3)));
         let request = quarantine_with_view(
             &serving("old", view_id(3)),
-            "fresh 1-joining".into(),
+            "fresh 1~4-joining".into(),
             &stable(4, &OLD),
         );
         assert_eq!(script.reports(), [("d".into(), request)]);

@@ -85,7 +85,7 @@ pub(crate) fn number(nonce: &str) -> u64 {
     if let Some(epoch) = excluded_at(nonce) {
         return u64::MAX - u64::from(epoch);
     }
-    nonce.split(['~', '-']).next().unwrap().parse().unwrap()
+    nonce.split('~').next().unwrap().parse().unwrap()
 }
 
 /// The node of this name.

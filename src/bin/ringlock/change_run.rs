@@ -216,7 +216,7 @@ pub(crate) fn change_failure(error: RebalanceError, router: &Router) -> Failure 
             Some(_) => {
                 "bring these nodes back, then `ringlock resume`; or `ringlock abort`, then make a plan without them"
             }
-            None => "bring these nodes back and repeat the command, or make a plan without them",
+            None => "bring these nodes back and repeat the command, or make a plan without them; empty a server that was to join before you use it for anything else",
         }),
         E::TooFewVotes { .. } => failure.next(
             "too few nodes are reachable and still have their data: `ringlock status` prints the recovery command",

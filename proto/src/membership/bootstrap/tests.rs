@@ -154,7 +154,7 @@ fn a_spare_gets_no_credit_for_its_earlier_quarantine() {
         let request = Request::Quarantine {
             expected_nonce: None,
             expected_view: None,
-            nonce: joining_nonce("spare"),
+            nonce: joining_nonce("spare", lost.id().epoch),
         };
         assert_eq!(spare.apply(servers.now, &request), Reply::Done);
         servers.now = servers.now + secs(900);

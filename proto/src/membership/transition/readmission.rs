@@ -16,7 +16,8 @@ use crate::membership::foreign_views::ForeignViews;
 use crate::membership::loss_waits::{exclusion_wait, expiry_wait};
 use crate::membership::placeholder::{excluded_at, min_record_epoch, placeholder, replaces};
 use crate::membership::quarantine_record::{
-    QuarantineRecord, Requirements, is_for_new_cluster, is_joining, joining_nonce, skipped_time,
+    QuarantineRecord, Requirements, is_for_new_cluster, is_joining, joining_nonce,
+    quarantine_epoch, skipped_time,
 };
 use crate::membership::requests::{quarantine, quarantine_with_view};
 use crate::membership::seal::{has_all_entries, is_sealed, unsealed};
@@ -185,22 +186,14 @@ impl Transition {
                 let is_canceled = self.unsealed.get(name).is_some_and(is_meant) && is_sealed(nonce);
                 nonce != listed
                     && (is_canceled
-                        || is_for_new_cluster(status)
                         || is_joining(status)
-                        || self.is_outdated(listed, status))
+                        || is_outdated(status, min_record_epoch(&self.view, listed)))
             }
-            (NodeState::Quarantined, None) => false,
+            (NodeState::Quarantined, None) => is_outdated(status, self.view.id().epoch),
             // The node's address leads back to the server that was excluded.
             (NodeState::Serving(_), Some((listed, nonce))) => replaces(listed, nonce),
             (NodeState::Serving(view), None) => self.retired.get(name) == Some(&view),
         }
-    }
-
-    /// Returns true if the server was quarantined by a process that knows only an earlier view.
-    /// That process may be about to bootstrap or force the cluster as it was then (T5).
-    fn is_outdated(&self, listed: &str, status: &NodeStatus) -> bool {
-        let current = min_record_epoch(&self.view, listed);
-        QuarantineRecord::from_status(status).is_some_and(|it| it.requirements.epoch < current)
     }
 
     /// Returns the QUARANTINE request for a node.
@@ -210,7 +203,11 @@ impl Transition {
     pub(super) fn quarantine(&self, name: &str, status: &NodeStatus, fresh: Nonce) -> Request {
         let Some(node) = self.view.index_of(name) else {
             // P10: even if the change never begins, files that name this server lead to the cluster.
-            return quarantine_with_view(status, joining_nonce(&fresh), &self.view);
+            return quarantine_with_view(
+                status,
+                joining_nonce(&fresh, self.view.id().epoch),
+                &self.view,
+            );
         };
         match &status.nonce {
             Some(own)
@@ -238,6 +235,12 @@ impl Transition {
             }
         }
     }
+}
+
+/// Returns true if the server was quarantined by a process that knew no view of `epoch` or later. That
+/// process may still admit the server, and any view that it stored there is outdated (T5, P10).
+fn is_outdated(status: &NodeStatus, epoch: u32) -> bool {
+    is_for_new_cluster(status) || quarantine_epoch(status).is_some_and(|known| known < epoch)
 }
 
 /// Returns the time at which `wait` has certainly passed since `start`. A zero wait needs no drift
