@@ -34,6 +34,7 @@ pub struct RouterBuilder {
     given: Vec<(String, Arc<dyn Node>)>,
     listener: Listener,
     remembered: Option<View>,
+    patience: Duration,
 }
 
 impl From<Config> for RouterBuilder {
@@ -181,9 +182,10 @@ impl RouterBuilder {
     }
 
     /// Supplies a view that the caller has read from these servers, in case they have lost it since.
+    /// The connect waits at least `patience` for nodes, without a longer timeout for each connection.
     #[doc(hidden)]
-    pub fn remembering(mut self, view: Option<View>) -> Self {
-        self.remembered = view;
+    pub fn recovering(mut self, view: Option<View>, patience: Duration) -> Self {
+        (self.remembered, self.patience) = (view, patience);
         self
     }
 
@@ -219,6 +221,7 @@ impl RouterBuilder {
             given,
             listener,
             remembered,
+            patience,
         } = self;
         let names = config.nodes.iter().map(|node| node.name.as_str());
         if let Some(name) = first_duplicate(names) {
@@ -245,7 +248,7 @@ impl RouterBuilder {
             topology: config.topology(address).with_on_data_loss(on_data_loss),
             init: config.router.init,
             on_mismatch: (!config.only_seeds).then_some(config.router.on_mismatch),
-            connect_timeout: config.router.connect_timeout,
+            connect_timeout: config.router.connect_timeout.max(patience),
             listener,
             has_adopted_prefix: false,
             retired_seeds: 0,

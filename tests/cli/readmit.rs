@@ -1,8 +1,11 @@
 //! What `readmit --wait` waits for, when it bootstraps a cluster, and which one.
 
+use std::time::{Duration, Instant};
+
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy};
 
+use crate::lowered_epochs::restart_with_data;
 use crate::membership::SHORT;
 use crate::refusing;
 use crate::snapshots::succeed;
@@ -66,6 +69,9 @@ fn restarted_durable_nodes_need_no_permission_to_bootstrap() {
         succeed(&testbed, "RINGLOCK_INIT=never ringlock readmit --wait");
         assert_eq!(testbed.epoch(), epoch);
     }
+    testbed.servers.iter_mut().for_each(RedisServer::restart);
+    testbed.servers[2].kill();
+    succeed(&testbed, "ringlock readmit a b --wait");
 }
 
 #[test]
@@ -97,4 +103,16 @@ fn a_node_that_stalls_in_quarantine_is_waited_for_up_to_the_patience() {
     testbed.servers[2].thaw();
     let run = running.end();
     assert_eq!(run.code, 0, "{run:?}");
+}
+
+#[test]
+fn the_patience_also_applies_to_a_bootstrap() {
+    let mut testbed = Testbed::with_times(1, 1, 1, "max_ttl = \"2s\"");
+    restart_with_data(&mut testbed.servers[0]);
+    let began = Instant::now();
+    let running = testbed.begin(&["readmit", "--wait", "--patience", "5s"], "have expired");
+    testbed.servers[0].kill();
+    let run = running.end();
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(began.elapsed() >= Duration::from_secs(5), "{run:?}");
 }

@@ -141,7 +141,7 @@ async fn force(options: &Options, config: Config, output: Output) -> Result<Exit
     }
     if let Some(left) = options.left_without_view(&config).await? {
         output.note("no node has a stored view, so the cluster is recreated from the configuration; fencing tokens continue from the current time (see `ringlock raise-fences --help`)");
-        let view = init::connect(left.for_force(), None, output)
+        let view = init::connect(left.for_force(), output)
             .await
             .map_err(|failure| {
                 failure.next(

@@ -94,7 +94,7 @@ pub(crate) async fn run(
         return report_unchanged(&served, output);
     }
     config.router.init = if options.now { Init::Now } else { Init::Wait };
-    let view = connect(config.clone(), None, output).await?.view();
+    let view = connect(config.clone(), output).await?.view();
     // Another process may have finished the bootstrap with its own settings.
     check_key_prefix(&config, &view)?;
     if before.view.is_none_or(|before| before.id() != view.id()) {
@@ -142,23 +142,24 @@ pub(crate) fn report_initialized(view: &View, output: Output) -> Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-/// Connects, and shows the progress of the bootstrap that this may need. `remembered` is a view
-/// that the command has read earlier.
-pub(crate) async fn connect(
-    mut config: Config,
-    remembered: Option<View>,
+/// Connects, and shows the progress of the bootstrap that this may need.
+pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router, Failure> {
+    connect_fail_fast(&mut config);
+    connect_with(config.into(), output).await
+}
+
+/// Like [`connect`], but with the settings of `builder`.
+pub(crate) async fn connect_with(
+    builder: RouterBuilder,
     output: Output,
 ) -> Result<Router, Failure> {
     let mut interrupts = Interrupts::listen()?;
-    connect_fail_fast(&mut config);
     let reporter = Mutex::new(ProgressReporter::new(output));
-    let builder = RouterBuilder::from(config)
-        .remembering(remembered)
-        .on_progress(move |progress| {
-            if let Ok(mut reporter) = reporter.lock() {
-                report(&mut reporter, progress);
-            }
-        });
+    let builder = builder.on_progress(move |progress| {
+        if let Ok(mut reporter) = reporter.lock() {
+            report(&mut reporter, progress);
+        }
+    });
     tokio::select! {
         router = builder.connect() => Ok(router?),
         exit = interrupts.recv() => {

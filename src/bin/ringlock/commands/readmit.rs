@@ -30,10 +30,13 @@ use crate::progress::{ProgressReporter, RENEWING};
 /// With --wait it also bootstraps a cluster in which half or more of the nodes lost their data,
 /// unless init or RINGLOCK_INIT is never. If no server has a stored view, that needs a
 /// configuration file.
+///
+/// A further failure while the command runs can end it before --patience is over. In a script,
+/// repeat the command until it exits with 0.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The nodes to readmit; all members by default. --wait waits for an unreachable server only if
-    /// its node is listed here, or its quarantine is already being waited out.
+    /// The nodes to readmit; all members by default. For --wait to wait for a server that is
+    /// unreachable at the start, list its node here and use a configuration file.
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
 
@@ -103,9 +106,9 @@ async fn readmit(
     output: Output,
 ) -> Result<Readmitted, Failure> {
     let may_bootstrap = config.router.init != Init::Never;
-    let mut recovery = Recovery::new(config, is_file, output);
     let patience = options.change_options.blocked_timeout();
-    recovery.wait_for_servers(&options.nodes, patience).await?;
+    let mut recovery = Recovery::new(config, is_file, patience, output);
+    recovery.wait_for_servers(&options.nodes).await?;
     let has_connected = recovery.bootstrap_if_lost().await?;
     let first = poll(options, config).await?;
     if is_file && may_bootstrap && !has_connected {

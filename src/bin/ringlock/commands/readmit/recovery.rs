@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use ringlock::proto::membership::missed_change::latest_known;
 use ringlock::proto::membership::view::View;
-use ringlock::{Config, Init};
+use ringlock::{Config, Init, RouterBuilder};
 
 use crate::cluster::addresses::{
     answers_anywhere, has_intact_majority, is_complete_at_view_addresses,
 };
 use crate::cluster::{Cluster, ClusterSnapshot, Inspection, ViewState};
 use crate::commands::init;
-use crate::connection::{CONNECT_TIMEOUT, INIT_ADVICE, connect};
+use crate::connection::{CONNECT_TIMEOUT, INIT_ADVICE, connect, connect_fail_fast};
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
 
@@ -22,30 +22,34 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Recovery<'a> {
     config: &'a Config,
     is_file: bool,
+    /// How long a server may block a step.
+    patience: Duration,
     output: Output,
     /// The latest view seen during a wait. The servers may lose it before the bootstrap (T5).
     last_view: Option<View>,
 }
 
 impl<'a> Recovery<'a> {
-    pub(super) fn new(config: &'a Config, is_file: bool, output: Output) -> Self {
+    pub(super) fn new(
+        config: &'a Config,
+        is_file: bool,
+        patience: Duration,
+        output: Output,
+    ) -> Self {
         Self {
             config,
             is_file,
+            patience,
             output,
             last_view: None,
         }
     }
 
-    /// Waits up to `patience` for the servers of the `named` nodes, or of all nodes. The later
+    /// Waits for the servers of the `named` nodes, or of all nodes. The later
     /// steps report a server that is still not ready.
-    pub(super) async fn wait_for_servers(
-        &mut self,
-        named: &[String],
-        patience: Duration,
-    ) -> Result<(), Failure> {
+    pub(super) async fn wait_for_servers(&mut self, named: &[String]) -> Result<(), Failure> {
         let (began, mut reporter) = (Instant::now(), ProgressReporter::new(self.output));
-        while began.elapsed() < patience {
+        while began.elapsed() < self.patience {
             let cluster = Cluster::new(self.config)?;
             let snapshot = cluster.snapshot().await?;
             let Some(blocker) = blocker(&snapshot, named) else {
@@ -85,13 +89,21 @@ impl<'a> Recovery<'a> {
     /// cluster if necessary. Returns true if it has connected.
     pub(super) async fn bootstrap_if_lost(&mut self) -> Result<bool, Failure> {
         let cluster = Cluster::new(self.config)?;
-        let snapshot = cluster.snapshot().await?;
+        let mut snapshot = cluster.snapshot().await?;
+        // C9: a connect is enough for restarted durable nodes to serve again.
+        if self.config.nodes.iter().any(|node| node.durable) && !has_intact_majority(&snapshot) {
+            self.remember(&snapshot);
+            let _router = connect(self.config.clone()).await;
+            snapshot = cluster.snapshot().await?;
+        }
         if !may_need_bootstrap(&snapshot) {
             self.remember(&snapshot);
             return Ok(false);
         }
         if self.config.router.init == Init::Never {
-            return self.resume_durable_nodes().await.map(|()| true);
+            let message =
+                "half or more of the configured nodes lost their data, and init = \"never\"";
+            return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
         }
         let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
         if !self.is_file && self.last_view.is_none() && !seen.any(Inspection::has_document) {
@@ -99,7 +111,10 @@ impl<'a> Recovery<'a> {
             let message = "no view is known, so no node can be readmitted";
             return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
         }
-        let router = init::connect(self.config.clone(), self.last_view.take(), self.output).await?;
+        let mut config = self.config.clone();
+        connect_fail_fast(&mut config);
+        let builder = RouterBuilder::from(config).recovering(self.last_view.take(), self.patience);
+        let router = init::connect_with(builder, self.output).await?;
         self.last_view = Some(View::clone(&router.view()));
         // Only the remembered view may have led to the cluster. The router then stores it on the
         // configured servers (M1), for the next steps and for later runs.
@@ -110,19 +125,6 @@ impl<'a> Recovery<'a> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(true)
-    }
-
-    /// Lets restarted durable nodes serve again, which needs only a connect (C9). Fails if the
-    /// cluster still needs a bootstrap.
-    async fn resume_durable_nodes(&self) -> Result<(), Failure> {
-        if self.config.nodes.iter().any(|node| node.durable)
-            && let Ok(_router) = connect(self.config.clone()).await
-            && !may_need_bootstrap(&Cluster::new(self.config)?.snapshot().await?)
-        {
-            return Ok(());
-        }
-        let message = "half or more of the configured nodes lost their data, and init = \"never\"";
-        Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE))
     }
 }
 
