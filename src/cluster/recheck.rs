@@ -107,7 +107,9 @@ pub(crate) async fn before_quarantine(
     handles: &[NodeHandle],
     members: &ClusterSnapshot<'_>,
 ) -> Option<View> {
-    let mut answers = members.answers();
+    let mut answers = members
+        .answers()
+        .filter(|(it, _)| view.index_of(&it.name).is_some());
     let is_due = answers.any(|(_, status)| status.standing() == NodeState::Absent);
     if !is_due || members.can_vote(view) {
         return None;

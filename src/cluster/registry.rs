@@ -366,6 +366,25 @@ impl NodeRegistry {
         Ok(handle)
     }
 
+    /// Returns the member `name` at the `address` that it is about to move to, without registering
+    /// the move. `None` if the caller provided the node.
+    pub(crate) fn at_new_address(
+        &self,
+        name: &str,
+        address: &str,
+    ) -> Result<Option<NodeHandle>, ConfigError> {
+        let Contents { config, known, .. } = &*self.0.lock();
+        let Some(known) = known.get(name).filter(|it| !it.is_given) else {
+            return Ok(None);
+        };
+        // C9: the server may be a copy, which must not be restamped.
+        let node = create_node(config, &config.reach_at(name, address).durable(false))?;
+        Ok(Some(NodeHandle {
+            node,
+            ..known.handle(name)
+        }))
+    }
+
     /// Drops the nodes that neither `view` nor the configuration names. A node
     /// closes when its last lease is over.
     pub(crate) fn retire(&self, view: &View) {

@@ -16,7 +16,8 @@ use crate::node;
 use crate::proto::membership::foreign_views::{ForeignViews, ServerView};
 use crate::proto::membership::identity::{current_views, identify, is_listed};
 use crate::proto::membership::missed_change::{
-    continues_under_new_name, may_be_outdated, may_continue_on, may_have_joined, prefers_stored,
+    continues_under_new_name, counts_toward_replacement, may_be_outdated, may_continue_on,
+    may_have_joined, prefers_stored,
 };
 use crate::proto::membership::topology::{Node, TopologyError};
 use crate::proto::membership::view::View;
@@ -401,17 +402,18 @@ impl<'p> ClusterSnapshot<'p> {
     }
 
     /// Returns true if a majority of the nodes serve `view` or are about to, and the cluster of
-    /// `known` has not continued on the others. Nodes that are still joining in `known` do not
-    /// count, because a bootstrap leaves them out.
+    /// `known` has not continued on the others.
     fn majority_belongs_to(&self, view: &View, known: &View) -> bool {
         let belongs = |(handle, status): &(&NodeHandle, &NodeStatus)| {
             let node = view.index_of(&handle.name);
             node.is_some_and(|node| is_listed(view, node, status))
         };
-        let is_counted = |handle: &NodeHandle| {
-            let node = known.index_of(&handle.name);
-            node.is_none_or(|node| node.get() < known.acceptors().len())
-        };
+        let has_member = self
+            .handles
+            .iter()
+            .any(|it| known.index_of(&it.name).is_some());
+        let is_counted =
+            |it: &NodeHandle| counts_toward_replacement(known, &it.name, view, has_member);
         let counted = self.handles.iter().filter(|it| is_counted(it)).count();
         let members = self
             .answers()

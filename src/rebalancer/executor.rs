@@ -162,7 +162,9 @@ impl<'a> Executor<'a> {
                     self.blocked_since = None;
                     until.saturating_since(clock::now()).min(POLL_INTERVAL)
                 }
-                Some(Action::Propose(proposal)) => self.propose(&proposal, &handles).await?,
+                Some(Action::Propose(proposal)) => {
+                    self.propose(&proposal, &handles, &snapshot).await?
+                }
                 Some(Action::Blocked(nodes)) => {
                     self.retry_delay(RebalanceError::Blocked { nodes })?
                 }
@@ -188,7 +190,8 @@ impl<'a> Executor<'a> {
         handles: &[NodeHandle],
         snapshot: &ClusterSnapshot<'_>,
     ) -> Result<Option<View>, RebalanceError> {
-        if let Some(later) = before_quarantine(view, handles, snapshot).await {
+        // A joining node's former primaries may belong to another cluster.
+        if let Some(later) = before_quarantine(view, &handles[..view.len()], snapshot).await {
             return Ok(Some(later));
         }
         joining::check_stored_views(view, snapshot.answers().collect()).await?;
@@ -228,7 +231,7 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Returns handles for the current members and for the nodes that are joining.
+    /// Returns handles for the current members, followed by the nodes that are joining.
     fn all_handles(&self) -> Result<Vec<NodeHandle>, RebalanceError> {
         let registry = self.rebalancer.leases.membership.registry();
         let view = Arc::clone(self.transition.view());
@@ -268,8 +271,14 @@ impl<'a> Executor<'a> {
         &mut self,
         proposal: &View,
         handles: &[NodeHandle],
+        snapshot: &ClusterSnapshot<'_>,
     ) -> Result<Duration, RebalanceError> {
         let view = Arc::clone(self.transition.view());
+        let registry = self.rebalancer.leases.membership.registry();
+        let nodes = joining::check_moves(&view, proposal, snapshot, registry).await?;
+        if !nodes.is_empty() {
+            return self.retry_delay(RebalanceError::Blocked { nodes });
+        }
         match proposer::decide(&view, handles, proposal).await? {
             Vote::Decided(view) => {
                 self.blocked_since = None;

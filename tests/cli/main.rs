@@ -35,6 +35,7 @@ mod membership;
 mod missed_changes;
 mod node_lists;
 mod nonces;
+mod old_plans;
 mod one_server;
 mod paused_router;
 mod permissions;

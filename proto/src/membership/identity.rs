@@ -73,6 +73,17 @@ pub fn moved_member<'s>(
     (!is_reached).then_some(node)
 }
 
+/// Returns true if `node` may move to the address that has replied with `status` (C11). `current` is
+/// the reply from its present address.
+pub fn may_move_to(
+    view: &View,
+    node: NodeIndex,
+    status: &NodeStatus,
+    current: Option<&NodeStatus>,
+) -> bool {
+    is_listed(view, node, status) || are_from_one_server(Some(status), current)
+}
+
 /// Returns true if there are two replies, and one server has sent both.
 pub fn are_from_one_server(one: Option<&NodeStatus>, other: Option<&NodeStatus>) -> bool {
     one.zip(other)

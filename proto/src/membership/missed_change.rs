@@ -59,6 +59,22 @@ pub fn continues_under_new_name<'s>(
         && may_be_outdated(view, status)
 }
 
+/// Returns true if the node `name` counts toward the majority that shows that `other` has replaced
+/// `view` (B6). `are_members_polled` is false if only servers outside `view` were asked.
+pub fn counts_toward_replacement(
+    view: &View,
+    name: &str,
+    other: &View,
+    are_members_polled: bool,
+) -> bool {
+    match view.index_of(name) {
+        // A bootstrap leaves out the nodes that are still joining.
+        Some(node) => node.get() < view.acceptors().len(),
+        // An unrelated cluster may have taken the servers that were planned to join.
+        None => !are_members_polled || origin(other.cluster()) == origin(view.cluster()),
+    }
+}
+
 /// Returns true if the cluster of `view` may have moved on with `member`, and left the servers that
 /// now serve `other` to an unrelated cluster (B6). `status` is the member's reply.
 pub fn may_continue_on(

@@ -1,0 +1,54 @@
+//! A server changes between `plan` and `apply`.
+
+use crate::membership::SHORT;
+use crate::snapshots::succeed;
+use crate::testbed::Testbed;
+
+/// Asserts that `apply` fails with `reason`, and leaves the cluster as it is.
+#[track_caller]
+fn assert_refused(testbed: &Testbed, reason: &str) {
+    let epoch = testbed.epoch();
+    let run = testbed.shell("ringlock apply plan.json --patience 200ms");
+    assert!(run.code == 3 && run.stderr.contains(reason), "{run:?}");
+    assert_eq!(testbed.epoch(), epoch);
+}
+
+#[test]
+fn a_cluster_that_was_created_on_the_joining_servers_is_not_followed() {
+    let testbed = Testbed::short(3, 1, 1);
+    let urls = testbed.urls();
+    let add = format!("add b --url {} --and add c --url {}", urls[1], urls[2]);
+    succeed(&testbed, &format!("ringlock plan {add} --out plan.json"));
+    testbed.configure(&[urls[2].clone(), urls[1].clone()], 1, SHORT);
+    testbed.amend("name = \"a\"", "name = \"c\"");
+    succeed(
+        &testbed,
+        "ringlock init --now && ringlock abort --outdate-plans",
+    );
+    testbed.configure(&urls[..1], 1, SHORT);
+    assert_refused(&testbed, "cluster");
+}
+
+#[test]
+fn a_node_moves_only_to_an_address_that_still_leads_to_it() {
+    let testbed = Testbed::short(2, 1, 1);
+    let address = testbed.file().with_file_name("new.sock");
+    let link = |server: usize| {
+        std::os::unix::fs::symlink(testbed.servers[server].socket(), &address).unwrap()
+    };
+    link(0);
+    succeed(
+        &testbed,
+        &format!(
+            "ringlock plan move a --url unix://{} --out plan.json",
+            address.display()
+        ),
+    );
+    std::fs::remove_file(&address).unwrap();
+    assert_refused(&testbed, "a does not answer");
+    link(1);
+    assert_refused(&testbed, "leads to another server");
+    std::fs::remove_file(&address).unwrap();
+    link(0);
+    succeed(&testbed, "ringlock apply plan.json");
+}
