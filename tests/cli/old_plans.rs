@@ -26,7 +26,7 @@ fn a_cluster_that_was_created_on_the_joining_servers_is_not_followed() {
         "ringlock init --now && ringlock abort --outdate-plans",
     );
     testbed.configure(&urls[..1], 1, SHORT);
-    assert_refused(&testbed, "cluster");
+    assert_refused(&testbed, "belongs to another cluster");
 }
 
 #[test]

@@ -69,6 +69,10 @@ fn restarted_durable_nodes_need_no_permission_to_bootstrap() {
         succeed(&testbed, "RINGLOCK_INIT=never ringlock readmit --wait");
         assert_eq!(testbed.epoch(), epoch);
     }
+    testbed.servers[..2]
+        .iter_mut()
+        .for_each(RedisServer::restart);
+    succeed(&testbed, "ringlock raise-fences 1");
     testbed.servers.iter_mut().for_each(RedisServer::restart);
     testbed.servers[2].kill();
     succeed(&testbed, "ringlock readmit a b --wait");

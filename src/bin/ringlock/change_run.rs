@@ -7,7 +7,7 @@ use clap::Args;
 use ringlock::proto::membership::topology::Node;
 use ringlock::proto::membership::topology_diff::differences;
 use ringlock::proto::membership::view::View;
-use ringlock::rebalancer::{Progress, RebalanceError, Rebalancer, Report};
+use ringlock::rebalancer::{Obstacle, Progress, RebalanceError, Rebalancer, Report};
 use ringlock::{Config, Error, Router, ViewId, parse_duration};
 use serde::Serialize;
 
@@ -212,11 +212,12 @@ pub(crate) fn change_failure(error: RebalanceError, router: &Router) -> Failure 
     use RebalanceError as E;
     let failure = Failure::from(error.clone());
     match error {
+        E::Blocked { nodes } if router.view().next().is_none() && nodes.iter().any(|(_, it)| matches!(it, Obstacle::Foreign(_))) => failure.next("make a new plan with `ringlock plan`, which checks the servers again"),
         E::Blocked { .. } => failure.next(match router.view().next() {
             Some(_) => {
                 "bring these nodes back, then `ringlock resume`; or `ringlock abort`, then make a plan without them"
             }
-            None => "bring these nodes back and repeat the command, or make a plan without them; empty a server that was to join before you use it for anything else",
+            None => "bring these nodes back and repeat the command, or make a plan without them; a new server that this command has prepared redirects clients to this cluster until it is emptied",
         }),
         E::TooFewVotes { .. } => failure.next(
             "too few nodes are reachable and still have their data: `ringlock status` prints the recovery command",

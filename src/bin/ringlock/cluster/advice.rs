@@ -17,7 +17,7 @@ use crate::output::printable;
 
 const ABORT: &str = "ringlock abort";
 const READMIT: &str = "ringlock readmit --wait";
-const READMITS: &str = "readmits the nodes and waits until they serve; a running router does that too; after a DNS or virtual-IP failover, first stop or demote the old primary and move the address";
+const READMITS: &str = "readmits the nodes and waits until they serve, and if half or more lost their data, ends all leases and pauses all keys; a running router does that too; after a DNS or virtual-IP failover, first stop or demote the old primary and move the address";
 const BOOTSTRAPS: &str = "bootstraps the cluster; list all its nodes, because bootstrapping only some creates a second cluster; after a DNS or virtual-IP failover, first stop or demote the old primary";
 
 /// The repair steps for an operator.

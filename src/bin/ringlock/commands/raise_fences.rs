@@ -69,12 +69,14 @@ pub(crate) async fn run(
     };
     let mut interrupts = Interrupts::listen()?;
     let raise = async {
+        // The connect comes first, because it restamps the nodes that kept their data (C9, C13).
+        let connected = connect(config.clone()).await;
         if Cluster::new(&config)?.snapshot().await?.has_lost_majority() {
             let message = "half or more of the nodes lost their data, so they cannot vote to raise the fences";
             let next = "run `ringlock init`, then repeat the command";
             return Err(Failure::new(Exit::Failed, message).next(next));
         }
-        let router = connect(config).await?;
+        let router = connected?;
         let rebalancer = options.change_options.apply_to(router.rebalancer());
         let mut reporter = ProgressReporter::new(output);
         let watch = |progress: &Progress| {
