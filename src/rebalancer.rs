@@ -20,6 +20,7 @@ mod force;
 mod joining;
 mod plan;
 mod raise;
+mod readiness;
 mod readmit;
 mod seal;
 
@@ -219,6 +220,7 @@ impl Rebalancer {
         if let Some((twin, _)) = twin {
             return refuse(format!("it is the same server as {}", twin.name));
         }
+        readiness::check_lock_permissions(&view_nodes.view, handle, &snapshot).await?;
         joining::check_address_is_free(handle, &plan.to, view_nodes.handles())?;
         joining::check_stored_views(&view_nodes.view, vec![(handle, &status)]).await?;
         match self.foreign(handle, &status).await {

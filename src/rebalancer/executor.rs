@@ -25,7 +25,7 @@ use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 use crate::rebalancer::{
     DEFAULT_BLOCKED_TIMEOUT, Phase, Progress, RebalanceError, Rebalancer, Report, abort_note,
-    joining,
+    joining, readiness,
 };
 
 /// The poll interval while the change is waiting or blocked.
@@ -274,10 +274,12 @@ impl<'a> Executor<'a> {
         snapshot: &ClusterSnapshot<'_>,
     ) -> Result<Duration, RebalanceError> {
         let view = Arc::clone(self.transition.view());
-        let registry = self.rebalancer.leases.membership.registry();
-        let nodes = joining::check_moves(&view, proposal, snapshot, registry).await?;
-        if !nodes.is_empty() {
-            return self.retry_delay(RebalanceError::Blocked { nodes });
+        if let (None, Some(to)) = (view.next(), proposal.next()) {
+            let registry = self.rebalancer.leases.membership.registry();
+            let nodes = readiness::obstacles(&view, to, snapshot, registry).await?;
+            if !nodes.is_empty() {
+                return self.retry_delay(RebalanceError::Blocked { nodes });
+            }
         }
         match proposer::decide(&view, handles, proposal).await? {
             Vote::Decided(view) => {

@@ -1,12 +1,11 @@
-//! Checking that the servers which join or move are the planned ones (C11), and free to join (P10).
+//! Checking that the servers which join a cluster are the planned ones (C11), and free to join (P10).
 
 use crate::cluster::documents;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::proto::membership::identity::may_move_to;
 use crate::proto::membership::topology::{Node, Topology};
-use crate::proto::membership::transition::{Goal, Obstacle};
+use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeStatus, ViewId};
 use crate::rebalancer::error::RebalanceError;
@@ -65,44 +64,6 @@ pub(super) async fn check_stored_views(
         }),
         None => Ok(()),
     }
-}
-
-/// Checks again that each member which `proposal` moves is at its new address, because the plan may
-/// be old. Returns the members that do not reply there. `snapshot` is the poll of `view`.
-pub(super) async fn check_moves(
-    view: &View,
-    proposal: &View,
-    snapshot: &ClusterSnapshot<'_>,
-    registry: &NodeRegistry,
-) -> Result<Vec<(String, Obstacle)>, RebalanceError> {
-    let Some(to) = proposal.next().filter(|_| view.next().is_none()) else {
-        return Ok(Vec::new());
-    };
-    let mut moving = Vec::new();
-    for Node { name, address, .. } in &to.nodes {
-        if view
-            .index_of(name)
-            .is_some_and(|it| view.member(it).address != *address)
-        {
-            moving.extend(registry.at_new_address(name, address)?);
-        }
-    }
-    let found = ClusterSnapshot::poll_all(&moving).await;
-    for (NodeHandle { name, .. }, status) in found.answers() {
-        if !view
-            .index_of(name)
-            .is_some_and(|it| may_move_to(view, it, status, snapshot.status(name)))
-        {
-            return Err(RebalanceError::Newcomer {
-                name: name.to_string(),
-                reason: "its new address now leads to another server: make a new plan".into(),
-            });
-        }
-    }
-    let silent = found.silent().iter();
-    Ok(silent
-        .map(|it| (it.node.to_string(), Obstacle::Silent))
-        .collect())
 }
 
 /// Fails if `newcomer` has the address that the `planned` topology records for one of the `members`,

@@ -177,7 +177,7 @@ impl Plan {
     }
 
     /// Returns how many of the current nodes must be reachable to apply the plan. Every joining
-    /// node must be reachable too.
+    /// node must be reachable too, and a majority of the planned topology.
     pub fn needs(&self) -> usize {
         majority(self.from.nodes.len())
     }
@@ -333,9 +333,11 @@ impl fmt::Display for Plan {
         }
         writeln!(
             f,
-            "must answer  {} of {} current nodes, and every joining node",
+            "must answer  {} of {} current nodes, and every joining node; {} of the {} nodes after the change",
             self.needs(),
-            self.from.nodes.len()
+            self.from.nodes.len(),
+            majority(self.to.nodes.len()),
+            self.to.nodes.len()
         )?;
         write!(f, "takes      {min:.1?} to {max:.1?}")
     }

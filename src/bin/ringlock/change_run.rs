@@ -207,18 +207,25 @@ fn recovery_advice(router: &Router) -> &'static str {
     }
 }
 
+fn blocked_advice(nodes: &[(String, Obstacle)], router: &Router) -> &'static str {
+    if router.view().next().is_some() {
+        "bring these nodes back, then `ringlock resume`; or `ringlock abort`, then make a plan without them"
+    } else if nodes
+        .iter()
+        .any(|(_, it)| matches!(it, Obstacle::Foreign(_)))
+    {
+        "make a new plan with `ringlock plan`, which checks the servers again"
+    } else {
+        "bring these nodes back and repeat the command, or make a plan without them; a new server that this command has prepared redirects clients to this cluster until it is emptied"
+    }
+}
+
 /// Converts the error of an unfinished change into a failure with advice.
 pub(crate) fn change_failure(error: RebalanceError, router: &Router) -> Failure {
     use RebalanceError as E;
     let failure = Failure::from(error.clone());
     match error {
-        E::Blocked { nodes } if router.view().next().is_none() && nodes.iter().any(|(_, it)| matches!(it, Obstacle::Foreign(_))) => failure.next("make a new plan with `ringlock plan`, which checks the servers again"),
-        E::Blocked { .. } => failure.next(match router.view().next() {
-            Some(_) => {
-                "bring these nodes back, then `ringlock resume`; or `ringlock abort`, then make a plan without them"
-            }
-            None => "bring these nodes back and repeat the command, or make a plan without them; a new server that this command has prepared redirects clients to this cluster until it is emptied",
-        }),
+        E::Blocked { nodes } => failure.next(blocked_advice(&nodes, router)),
         E::TooFewVotes { .. } => failure.next(
             "too few nodes are reachable and still have their data: `ringlock status` prints the recovery command",
         ),

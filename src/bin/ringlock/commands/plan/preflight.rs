@@ -205,7 +205,9 @@ pub(super) async fn count_moving_locks(
         text += "; more locks exist than were scanned";
     }
     if silent > 0 {
-        text += &format!("; {silent} of the nodes could not be scanned");
+        text += &format!(
+            "; {silent} of the nodes could not be scanned, and a lock that moves to an unreachable node can be lost"
+        );
     }
     Ok(text)
 }

@@ -1,0 +1,107 @@
+//! The last checks before a change starts to move keys (P2). Its plan may be old, and in the joint
+//! phase a key can be locked only if its new replicas work too.
+
+use futures_util::future::join_all;
+
+use crate::cluster::nodes::NodeHandle;
+use crate::cluster::registry::NodeRegistry;
+use crate::cluster::snapshot::ClusterSnapshot;
+use crate::proto::membership::identity::may_move_to;
+use crate::proto::membership::topology::{Node, Topology};
+use crate::proto::membership::transition::Obstacle;
+use crate::proto::membership::view::View;
+use crate::proto::quorum::majority;
+use crate::rebalancer::error::RebalanceError;
+
+/// Returns the nodes that keep the change from `view` to `to` from starting. `snapshot` is the poll of
+/// the members and the joining nodes.
+pub(super) async fn obstacles(
+    view: &View,
+    to: &Topology,
+    snapshot: &ClusterSnapshot<'_>,
+    registry: &NodeRegistry,
+) -> Result<Vec<(String, Obstacle)>, RebalanceError> {
+    // B7: without this majority, the change could not finish.
+    let silent: Vec<_> = to
+        .nodes
+        .iter()
+        .filter(|it| snapshot.status(&it.name).is_none())
+        .map(|it| (it.name.clone(), Obstacle::Silent))
+        .collect();
+    if to.nodes.len() - silent.len() < majority(to.nodes.len()) {
+        return Ok(silent);
+    }
+    let mut obstacles = check_moves(view, to, snapshot, registry).await?;
+    for (joining, _) in snapshot
+        .answers()
+        .filter(|(it, _)| view.index_of(&it.name).is_none())
+    {
+        check_lock_permissions(view, joining, snapshot).await?;
+        // A server that is out of memory still accepts a quarantine.
+        if joining.node.accepts_writes().await == Ok(false) {
+            obstacles.push((joining.name.to_string(), Obstacle::Refuses));
+        }
+    }
+    Ok(obstacles)
+}
+
+/// Fails if the user may lock keys on a member in `snapshot`, but not on the `joining` node.
+pub(super) async fn check_lock_permissions(
+    view: &View,
+    joining: &NodeHandle,
+    snapshot: &ClusterSnapshot<'_>,
+) -> Result<(), RebalanceError> {
+    // Without a prefix, the user's patterns name the application's keys, and no probe matches them.
+    if view.topology().key_prefix().is_none_or(str::is_empty) {
+        return Ok(());
+    }
+    let Some(denial) = joining.node.lock_denial().await else {
+        return Ok(());
+    };
+    let members = snapshot
+        .answers()
+        .filter(|(it, _)| view.index_of(&it.name).is_some());
+    let denials = join_all(members.map(|(it, _)| it.node.lock_denial())).await;
+    if denials.iter().all(Option::is_some) {
+        return Ok(());
+    }
+    Err(RebalanceError::Newcomer {
+        name: joining.name.to_string(),
+        reason: format!("the user may lock keys on the members, but not on this server: {denial}"),
+    })
+}
+
+/// Fails if a member's new address leads to another server. Returns the members that do not reply at
+/// their new addresses.
+async fn check_moves(
+    view: &View,
+    to: &Topology,
+    snapshot: &ClusterSnapshot<'_>,
+    registry: &NodeRegistry,
+) -> Result<Vec<(String, Obstacle)>, RebalanceError> {
+    let mut moving = Vec::new();
+    for Node { name, address, .. } in &to.nodes {
+        if view
+            .index_of(name)
+            .is_some_and(|it| view.member(it).address != *address)
+        {
+            moving.extend(registry.at_new_address(name, address)?);
+        }
+    }
+    let found = ClusterSnapshot::poll_all(&moving).await;
+    for (NodeHandle { name, .. }, status) in found.answers() {
+        if !view
+            .index_of(name)
+            .is_some_and(|it| may_move_to(view, it, status, snapshot.status(name)))
+        {
+            return Err(RebalanceError::Newcomer {
+                name: name.to_string(),
+                reason: "its new address now leads to another server: make a new plan".into(),
+            });
+        }
+    }
+    let silent = found.silent().iter();
+    Ok(silent
+        .map(|it| (it.node.to_string(), Obstacle::Silent))
+        .collect())
+}
