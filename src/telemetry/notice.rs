@@ -11,8 +11,10 @@ use tracing::subscriber::NoSubscriber;
 /// corresponding event instead, and may deliberately filter it out.
 pub(crate) fn print_without_subscriber(notice: &impl fmt::Display) {
     if dispatcher::get_default(|subscriber| subscriber.is::<NoSubscriber>()) {
+        // A single write keeps the line whole in a log that other processes share.
+        let line = format!("ringlock: {notice}\n");
         // There is nowhere left to report this failure.
-        let _ = writeln!(io::stderr(), "ringlock: {}", notice);
+        let _ = io::stderr().write_all(line.as_bytes());
     }
 }
 

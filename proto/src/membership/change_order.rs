@@ -67,9 +67,10 @@ impl ChangeOrder {
             match find_node(to, name) {
                 // The server of a hash tag owns other slots too.
                 _ if names_redis_cluster(address) => None,
+                // The node keeps its address, or another node takes it over.
+                Some(_) if to.nodes.iter().any(|it| it.address == *address) => None,
                 None => Some(format!("shut down the server of node {name}, {address}")),
-                Some(new) => (new.address != *address)
-                    .then(|| format!("close the old address of node {name}, {address}, unless the new one leads there (as sentinels or a proxy may); first restart any process that was started with the old address after the apply")),
+                Some(_) => Some(format!("close the old address of node {name}, {address}, unless the new one leads there (as sentinels or a proxy may); first restart any process that was started with the old address after the apply")),
             }
         });
         let moving_to_sentinels = to.nodes.iter().filter(|new| {

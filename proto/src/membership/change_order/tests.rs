@@ -79,6 +79,12 @@ fn each_change_has_its_order() {
         r#"APPLY | [[node]] "a": set url = "memory://z" | close the old address of node a, memory://a, unless the new one leads there (as sentinels or a proxy may); first restart any process that was started with the old address after the apply"#,
     );
     check(
+        |to| {
+            (to.nodes[0].address, to.nodes[1].address) = ("memory://b".into(), "memory://a".into())
+        },
+        r#"APPLY | [[node]] "a": set url = "memory://b" | [[node]] "b": set url = "memory://a""#,
+    );
+    check(
         replace_d,
         r#"APPLY | remove [[node]] "d" | add [[node]] with name = "e", url = "memory://e", anchor = "d" | shut down the server of node d, memory://d"#,
     );
