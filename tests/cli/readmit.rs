@@ -96,7 +96,7 @@ fn a_node_that_stalls_in_quarantine_is_waited_for_up_to_the_patience() {
         let command = ["readmit", "--wait", "--patience", patience];
         let mut running = testbed.begin(&command, "waiting for nodes to be readmitted");
         testbed.servers[2].freeze();
-        running.wait_for("node c");
+        running.wait_for("c does not answer");
         running
     };
     let run = stall("1s").end();
