@@ -155,7 +155,7 @@ impl<'a> Executor<'a> {
                     self.retry_delay(RebalanceError::Blocked { nodes })?
                 }
                 // Another node's seal or quarantine is no reason to wait.
-                Some(Action::Wait { .. }) if self.is_unsealing && self.missing().is_empty() => {
+                Some(Action::Wait { .. }) if self.is_unsealing && missing.is_empty() => {
                     return Ok(self.report().await);
                 }
                 Some(Action::Wait { until, .. }) => {
@@ -168,14 +168,16 @@ impl<'a> Executor<'a> {
                 Some(Action::Blocked(nodes)) => {
                     self.retry_delay(RebalanceError::Blocked { nodes })?
                 }
-                Some(Action::Done) => match self.missing() {
-                    nodes if nodes.is_empty() => return Ok(self.report().await),
-                    _ if self.is_readmitting_all && self.has_timed_out() => {
+                Some(Action::Done) if missing.is_empty() => return Ok(self.report().await),
+                Some(Action::Done) if self.is_readmitting_all => {
+                    if self.has_timed_out() {
                         return Ok(self.report().await);
                     }
-                    _ if self.is_readmitting_all => POLL_INTERVAL,
-                    nodes => self.retry_delay(RebalanceError::Blocked { nodes })?,
-                },
+                    POLL_INTERVAL
+                }
+                Some(Action::Done) => {
+                    self.retry_delay(RebalanceError::Blocked { nodes: missing })?
+                }
                 Some(Action::Superseded) => return Err(self.stopped().await),
             };
             clock::sleep_until(clock::now() + pause).await;

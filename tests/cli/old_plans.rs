@@ -7,7 +7,7 @@ use crate::testbed::Testbed;
 
 /// Asserts that `apply` fails with `reason`, and leaves the cluster as it is.
 #[track_caller]
-fn assert_refused(testbed: &Testbed, reason: &str) {
+pub(crate) fn assert_refused(testbed: &Testbed, reason: &str) {
     let epoch = testbed.epoch();
     let run = testbed.shell("ringlock apply plan.json --patience 200ms");
     assert!(run.code == 3 && run.stderr.contains(reason), "{run:?}");

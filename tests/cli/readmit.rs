@@ -7,15 +7,11 @@ use ringlock_test_support::proxy::{Mode, Proxy};
 
 use crate::lowered_epochs::restart_with_data;
 use crate::membership::SHORT;
-use crate::refusing;
+use crate::refusing::require_replicas;
 use crate::snapshots::succeed;
 use crate::testbed::Testbed;
 
 const READMIT: [&str; 2] = ["readmit", "--wait"];
-
-fn require_replicas(server: &RedisServer, count: &str) {
-    refusing::run(server, &["CONFIG", "SET", "min-replicas-to-write", count]);
-}
 
 #[test]
 fn a_view_that_is_lost_while_a_server_rejects_writes_is_remembered() {

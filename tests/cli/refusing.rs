@@ -27,8 +27,12 @@ pub(crate) fn run(server: &RedisServer, command: &[&str]) {
     done.unwrap_or_else(|error| panic!("{command:?}: {error}"));
 }
 
+pub(crate) fn require_replicas(server: &RedisServer, count: &str) {
+    run(server, &["CONFIG", "SET", "min-replicas-to-write", count]);
+}
+
 fn too_few_replicas(server: &mut RedisServer) {
-    run(server, &["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    require_replicas(server, "1");
 }
 
 fn no_memory(server: &mut RedisServer) {

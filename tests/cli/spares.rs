@@ -2,7 +2,8 @@
 
 use crate::lowered_epochs::record;
 use crate::membership::SHORT;
-use crate::refusing;
+use crate::old_plans::assert_refused;
+use crate::refusing::require_replicas;
 use crate::snapshots::{change, succeed};
 use crate::testbed::Testbed;
 
@@ -22,15 +23,8 @@ fn fail_to_add(testbed: &Testbed, spare: usize) {
         testbed,
         &format!("ringlock plan {} --out plan.json", add(testbed, spare)),
     );
-    refusing::run(
-        &testbed.servers[spare + 1],
-        &["CONFIG", "SET", "min-replicas-to-write", "1"],
-    );
-    let run = testbed.shell("ringlock apply plan.json --patience 200ms");
-    assert!(
-        run.code == 3 && run.stderr.contains("c answers, but refuses"),
-        "{run:?}"
-    );
+    require_replicas(&testbed.servers[spare + 1], "1");
+    assert_refused(testbed, "c answers, but refuses");
 }
 
 #[test]
