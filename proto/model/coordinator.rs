@@ -190,8 +190,12 @@ impl Explored {
                 .filter(|it| !self.keeps_forced_record(it) && !self.leaves_spare_alone(it));
             if let Some(status) = &mut status {
                 self.assume_served(coordinator.transition.view(), node, status);
+                self.disguise_first_start(status);
             }
             coordinator.transition.on_status(now, name(node), status);
+            if self.scenario.has_refusing_spares && node >= self.scenario.nodes {
+                coordinator.transition.on_refusal(name(node));
+            }
             sealed::watch(&self.scenario, &mut coordinator.transition, name(node), now);
         }
         coordinator.has_read_nodes = !self.scenario.is_eager;

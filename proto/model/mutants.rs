@@ -63,7 +63,7 @@ use crate::shared::{DOWNGRADE, READ_EXTENDS_OF_THREE, READ_WRITE, READ_WRITE_OF_
 use crate::shared_servers::{
     CONTINUED, CONTINUED_BY_VOTE, CONTINUED_FROM_SNAPSHOT, CONTINUING_FILE, EVICTED,
 };
-use crate::spares::{OUTDATED_SPARE, QUARANTINED_SPARE, SPARE_WITH_ROUTER};
+use crate::spares::{OUTDATED_SPARE, QUARANTINED_SPARE, REFUSING_SPARE, SPARE_WITH_ROUTER};
 use crate::transferred::{
     ADOPTED_AGAIN, ADOPTED_IN_OVERLAP, HANDED, HANDED_OF_THREE, RESTORED_VIEWS,
 };
@@ -265,6 +265,7 @@ each_is_caught! { Mutant;
     without_a_new_wait_for_a_spare: SpareQuarantineCounts in QUARANTINED_SPARE,
     with_a_record_that_hides_a_spare: SpareRecordCounts in SPARE_WITH_ROUTER,
     with_a_spares_view_kept: SpareViewKept in OUTDATED_SPARE,
+    with_a_join_under_an_earlier_nonce: EarlierNonceJoins in REFUSING_SPARE,
     without_a_new_wait_after_a_late_announcement: FailbackIgnored in UNANNOUNCED,
     with_a_stored_wait_ignored: RecordIgnored in STALE_FILE,
     with_a_stored_member_count_ignored: RecordIgnored in ONE_URL,

@@ -9,6 +9,7 @@ use stateright::Property;
 use crate::cluster::home;
 use crate::faults::served;
 use crate::scenario::at;
+use crate::spares::shares_no_server;
 use crate::transfer::is_transferred;
 use crate::world::{Explored, World};
 
@@ -36,6 +37,8 @@ pub(crate) enum Claim {
     /// A bootstrap keeps the recorded key prefix. Processes with different prefixes do not exclude
     /// each other.
     OneKeyPrefix,
+    /// No view lists a server that another cluster's first start can still admit.
+    NoSharedServer,
     /// No bootstrap switches the cluster to `on_data_loss = "continue"`.
     KeepsWaiting,
     /// A lease whose entries are all live is not lost to a contender, and no
@@ -234,6 +237,7 @@ impl Claim {
                     .iter()
                     .all(|view| view.topology().key_prefix() == first)
             }),
+            Self::NoSharedServer => Property::always("no shared server", shares_no_server),
             Self::KeepsWaiting => Property::always("keeps waiting", |_, world: &World| {
                 world.decided.iter().all(|view| waits_after_loss(view))
             }),

@@ -252,6 +252,8 @@ pub(crate) struct Scenario {
     pub(crate) raises: bool,
     /// Whether the spares were quarantined long ago, as all coordinators know.
     pub(crate) is_prepared: bool,
+    /// Whether the spares wait for another cluster's first start, and reject the coordinators' writes.
+    pub(crate) has_refusing_spares: bool,
     /// Whether votes happen at once, with all reachable nodes; if the coordinators
     /// are eager, quarantine takes no time either.
     pub(crate) is_vote_brief: bool,
@@ -535,6 +537,8 @@ pub(crate) enum Mutant {
     SpareRecordCounts,
     /// A router does not replace the view that a spare has stored.
     SpareViewKept,
+    /// A server that refuses a new quarantine joins with its earlier nonce.
+    EarlierNonceJoins,
     /// A bootstrap ignores the requirements and the view that other processes have stored.
     RecordIgnored,
     /// A bootstrap ignores the view that a server has kept.

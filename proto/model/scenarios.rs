@@ -58,6 +58,7 @@ pub(crate) const BASE: Scenario = Scenario {
     slow_clocks: &[],
     raises: false,
     is_prepared: false,
+    has_refusing_spares: false,
     is_vote_brief: true,
     is_eager: true,
     is_spread: true,

@@ -1,21 +1,25 @@
-//! Scenarios with a *spare*: a server that a failed change has quarantined as a joining node, and that
-//! later gets a member's address.
+//! Scenarios with a *spare*: a server that an unfinished change or first start has quarantined, and
+//! that later gets a member's address or joins the cluster.
 
 use std::time::Duration;
 
-use ringlock_proto::membership::quarantine_record::{QuarantineRecord, is_joining, joining_nonce};
+use ringlock_proto::membership::quarantine_record::{
+    QuarantineRecord, is_for_new_cluster, is_joining, joining_nonce,
+};
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeStatus, Reply, Request};
 
-use crate::cluster::Plan;
+use crate::changes::WHOLE;
+use crate::cluster::{Plan, home};
 use crate::cow::Shared;
 use crate::deployments::{ONE_NODE, STALE_FILE};
+use crate::faults;
 use crate::interrupted_forces::OUTDATED_FORCE;
 use crate::missed_changes::earlier_view_of;
-use crate::properties::Seen;
+use crate::properties::{Claim, Seen};
 use crate::scenario::{Aim, Loss, Mutant, Scenario, Source, at};
 use crate::scenarios::each_holds;
-use crate::world::Explored;
+use crate::world::{Explored, World};
 
 /// A spare that has been in quarantine for a while takes over the only node's address.
 pub(crate) const QUARANTINED_SPARE: Scenario = Scenario {
@@ -47,6 +51,39 @@ pub(crate) const OUTDATED_SPARE: Scenario = Scenario {
     ..OUTDATED_FORCE
 };
 
+/// A change adds a server that waits for another cluster's first start and refuses a new quarantine.
+pub(crate) const REFUSING_SPARE: Scenario = Scenario {
+    name: "a joining spare refuses its quarantine",
+    has_refusing_spares: true,
+    attempts: [1, 0],
+    claims: &[Claim::NoSharedServer],
+    coverage: &[Seen::Granted],
+    ..WHOLE
+};
+
+/// Returns a server that another cluster has quarantined for its first start.
+pub(crate) fn awaiting_first_start() -> LockTable {
+    quarantined_by(&Request::Quarantine {
+        expected_nonce: None,
+        expected_view: None,
+        nonce: "nonce-spare-new".into(),
+    })
+}
+
+fn quarantined_by(request: &Request) -> LockTable {
+    let mut table = LockTable::new("run-spare");
+    assert_eq!(table.apply(at(0), request), Reply::Done);
+    table
+}
+
+/// Checks [`Claim::NoSharedServer`].
+pub(crate) fn shares_no_server(_: &Explored, world: &World) -> bool {
+    world.decided.iter().all(|view| {
+        view.indices()
+            .all(|node| !is_for_new_cluster(&faults::status(&world.nodes[home(view, node)])))
+    })
+}
+
 impl Explored {
     /// Returns a spare for the node at `home`. It has been in quarantine from the start.
     pub(crate) fn spare(&self, home: usize) -> Shared<LockTable> {
@@ -64,14 +101,19 @@ impl Explored {
             epoch: view.id().epoch,
             document: view.document().clone(),
         };
-        let mut table = LockTable::new("run-spare");
-        assert_eq!(table.apply(at(0), &request), Reply::Done);
-        Shared::new(table)
+        Shared::new(quarantined_by(&request))
     }
 
     /// Whether the scenario's mutant keeps coordinators from acting on a server with `status`.
     pub(crate) fn leaves_spare_alone(&self, status: &NodeStatus) -> bool {
         self.scenario.is(Mutant::SpareViewKept) && is_joining(status)
+    }
+
+    /// Hides from a coordinator that the server waits for a first start, if the scenario's mutant does.
+    pub(crate) fn disguise_first_start(&self, status: &mut NodeStatus) {
+        if self.scenario.is(Mutant::EarlierNonceJoins) && is_for_new_cluster(status) {
+            status.nonce = Some("unmarked".into());
+        }
     }
 
     /// Hides from a starter that the server was a spare, if the scenario's mutant does.
@@ -93,4 +135,5 @@ each_holds! {
     a_quarantined_spare_breaks_no_claim: QUARANTINED_SPARE,
     a_spare_that_a_router_finds_breaks_no_claim: SPARE_WITH_ROUTER,
     an_outdated_spare_breaks_no_claim: OUTDATED_SPARE,
+    a_refusing_spare_breaks_no_claim: REFUSING_SPARE,
 }

@@ -23,6 +23,7 @@ use crate::fences::Fences;
 use crate::network::{Address, Kind, Message};
 use crate::properties::Claim;
 use crate::scenario::{Aim, Change, Loss, Mutant, Scenario, at, span, ttl};
+use crate::spares::awaiting_first_start;
 use crate::transfer::Transfer;
 
 /// A scenario under the checker.
@@ -172,6 +173,8 @@ impl Model for Explored {
                 faults::first(scenario, views, home, count)
             } else if scenario.has_retired {
                 faults::retired(views.last().unwrap())
+            } else if scenario.has_refusing_spares {
+                awaiting_first_start()
             } else {
                 LockTable::new("run-1")
             }

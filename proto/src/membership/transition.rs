@@ -425,19 +425,19 @@ impl Transition {
         let mut nonces = self.view.nonces();
         let mut obstacles = Vec::new();
         for name in self.joining_nodes() {
-            let observation = self.observations.get(&name).cloned().unwrap_or_default();
-            match (
-                observation.status.map(|status| status.standing()),
-                observation.quarantined,
-            ) {
-                (Some(NodeState::Quarantined), Some((nonce, _))) => {
-                    nonces.insert(name, nonce);
+            let status = self.status(&name);
+            match status.map(|it| (it.standing(), &it.nonce)) {
+                // P10: the process that chose the server's earlier nonce may still admit it.
+                _ if status.is_some_and(|it| self.needs_quarantine(&name, it)) => {
+                    obstacles.push((name, Obstacle::Refuses));
+                }
+                Some((NodeState::Quarantined, Some(nonce))) => {
+                    nonces.insert(name, Arc::clone(nonce));
                 }
                 // The server may belong to another cluster, which a quarantine would disrupt.
-                (Some(NodeState::Serving(view)), _) => {
+                Some((NodeState::Serving(view), _)) => {
                     obstacles.push((name, Obstacle::Foreign(view)));
                 }
-                _ if observation.has_refused => obstacles.push((name, Obstacle::Refuses)),
                 _ => obstacles.push((name, Obstacle::Silent)),
             }
         }
@@ -1071,6 +1071,8 @@ mod tests {
                 &stable(4, &OLD),
             );
             assert_eq!(script.reports(), [("d".into(), request)]);
+            script.coordinator.on_refusal("d");
+            script.is_blocked_by(&[("d", Obstacle::Refuses)]);
         }
     }
 

@@ -216,7 +216,7 @@ fn blocked_advice(nodes: &[(String, Obstacle)], router: &Router) -> &'static str
     {
         "make a new plan with `ringlock plan`, which checks the servers again"
     } else {
-        "bring these nodes back and repeat the command, or make a plan without them; a new server that this command has prepared redirects clients to this cluster until it is emptied"
+        "bring these nodes back and repeat the command, or make a plan without them; `ringlock plan` shows the error of a new server, and `ringlock doctor` that of a member; a new server that this command has prepared redirects clients to this cluster until it is emptied"
     }
 }
 
