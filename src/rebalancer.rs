@@ -292,11 +292,10 @@ impl Rebalancer {
             from: plan.from.clone(),
             to: plan.to.clone(),
         };
-        let retired = plan.retired.iter();
-        let retired = retired.filter_map(|(name, view)| Some((name.clone(), view.parse().ok()?)));
-        let fenced = self.fenced.union(&plan.fenced).cloned().collect();
-        let executor = Executor::new(self, &view_nodes, goal, fenced, retired.collect());
-        executor.run(progress).await
+        Executor::new(self, &view_nodes, goal)
+            .applying(plan)
+            .run(progress)
+            .await
     }
 
     /// Completes the change in progress, whichever process started it.
@@ -315,9 +314,7 @@ impl Rebalancer {
         };
         let from = view.topology().clone();
         let goal = Goal::Reach { from, to };
-        Executor::new(self, &view_nodes, goal, self.fenced.clone(), Vec::new())
-            .run(progress)
-            .await
+        Executor::new(self, &view_nodes, goal).run(progress).await
     }
 
     /// Rolls back the change in progress, whichever process started it. A rollback does not wait
@@ -337,15 +334,9 @@ impl Rebalancer {
             return Err(RebalanceError::NothingUnderWay { view });
         }
         let _note = abort_note::Note::write(&self.leases).await;
-        Executor::new(
-            self,
-            &view_nodes,
-            Goal::Abort,
-            Default::default(),
-            Vec::new(),
-        )
-        .run(progress)
-        .await
+        Executor::new(self, &view_nodes, Goal::Abort)
+            .run(progress)
+            .await
     }
 
     /// Rolls back the change in progress, like [`abort`](Self::abort), or invalidates all existing
@@ -368,16 +359,10 @@ impl Rebalancer {
     ) -> Result<Report, RebalanceError> {
         let view_nodes = self.refreshed().await?;
         let _note = abort_note::Note::write(&self.leases).await;
-        Executor::new(
-            self,
-            &view_nodes,
-            Goal::Abort,
-            Default::default(),
-            Vec::new(),
-        )
-        .outdating()
-        .run(progress)
-        .await
+        Executor::new(self, &view_nodes, Goal::Abort)
+            .outdating()
+            .run(progress)
+            .await
     }
 
     /// Polls the cluster for a newer view, and returns the nodes of the newest one.

@@ -24,7 +24,7 @@ use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 use crate::rebalancer::{
-    DEFAULT_BLOCKED_TIMEOUT, Phase, Progress, RebalanceError, Rebalancer, Report, abort_note,
+    DEFAULT_BLOCKED_TIMEOUT, Phase, Plan, Progress, RebalanceError, Rebalancer, Report, abort_note,
     joining, readiness,
 };
 
@@ -45,6 +45,8 @@ pub(crate) struct Executor<'a> {
     /// The cluster's view when the change started.
     from: Arc<View>,
     blocked_since: Option<Instant>,
+    /// The nodes that failed the last [`readiness`] check.
+    unready: Vec<(String, Obstacle)>,
     /// The members that must serve the final view, even if they are unreachable now.
     awaited: BTreeSet<String>,
     /// Whether the executor also invalidates existing plans.
@@ -56,28 +58,36 @@ pub(crate) struct Executor<'a> {
 }
 
 impl<'a> Executor<'a> {
-    pub(crate) fn new(
-        rebalancer: &'a Rebalancer,
-        view_nodes: &ViewNodes,
-        goal: Goal,
-        fenced: BTreeSet<String>,
-        retired: Vec<(String, ViewId)>,
-    ) -> Self {
+    pub(crate) fn new(rebalancer: &'a Rebalancer, view_nodes: &ViewNodes, goal: Goal) -> Self {
         Self {
             rebalancer,
             transition: Transition::new(goal.clone(), Arc::clone(&view_nodes.view))
-                .with_fenced(fenced)
-                .with_retired(retired),
+                .with_fenced(rebalancer.fenced.clone()),
             goal,
             former: Vec::new(),
             begun: clock::now(),
             from: Arc::clone(&view_nodes.view),
             blocked_since: None,
+            unready: Vec::new(),
             awaited: BTreeSet::new(),
             is_outdating: false,
             is_unsealing: false,
             is_readmitting_all: false,
         }
+    }
+
+    /// Uses what `plan` says about the fenced, retired and receiving nodes.
+    pub(crate) fn applying(mut self, plan: &Plan) -> Self {
+        let retired = plan
+            .retired
+            .iter()
+            .filter_map(|(name, view)| Some((name.clone(), view.parse().ok()?)));
+        self.transition = self
+            .transition
+            .with_fenced(plan.fenced.clone())
+            .with_retired(retired)
+            .with_recipients(plan.recipients());
+        self
     }
 
     /// Requires that these members serve the view before the change is over.
@@ -145,7 +155,9 @@ impl<'a> Executor<'a> {
                 return Err(self.stopped().await);
             }
             let (start, missing) = ((self.from.id(), self.begun), self.missing());
-            let announce = |next: &Action| progress(&progress_at(start, &view, next, &missing));
+            let unready = std::mem::take(&mut self.unready);
+            let announce =
+                |next: &Action| progress(&progress_at(start, &view, next, &missing, &unready));
             let stepped = driver::step(&mut self.transition, &handles, announce).await?;
             let pause = match stepped.next {
                 None => FAST_POLL_INTERVAL,
@@ -280,7 +292,10 @@ impl<'a> Executor<'a> {
             let registry = self.rebalancer.leases.membership.registry();
             let nodes = readiness::obstacles(&view, to, snapshot, registry).await?;
             if !nodes.is_empty() {
-                return self.retry_delay(RebalanceError::Blocked { nodes });
+                self.unready.clone_from(&nodes);
+                // Each check opens connections, so it is never repeated at the fast interval.
+                self.retry_delay(RebalanceError::Blocked { nodes })?;
+                return Ok(POLL_INTERVAL);
             }
         }
         match proposer::decide(&view, handles, proposal).await? {
@@ -353,12 +368,14 @@ impl<'a> Executor<'a> {
 }
 
 /// Returns the progress of a change that started at `begun` in view `from`, and is about to execute
-/// `step` in `view`. `missing` are the awaited members that do not serve it.
+/// `step` in `view`. `missing` are the awaited members that do not serve it, and `unready` the
+/// nodes that held up the last proposal.
 fn progress_at(
     (from, begun): (ViewId, Instant),
     view: &View,
     step: &Action,
     missing: &[(String, Obstacle)],
+    unready: &[(String, Obstacle)],
 ) -> Progress {
     let now = clock::now();
     let (phase, remaining) = match step {
@@ -371,6 +388,7 @@ fn progress_at(
         }
         Action::Blocked(nodes) => (Phase::Blocked(nodes.clone()), None),
         Action::Done if !missing.is_empty() => (Phase::Blocked(missing.to_vec()), None),
+        Action::Propose(_) if !unready.is_empty() => (Phase::Blocked(unready.to_vec()), None),
         _ if view.next().is_some() => (Phase::Joint, None),
         _ if view.id() == from => (Phase::Beginning, None),
         _ => (Phase::Settling, None),

@@ -176,6 +176,18 @@ impl Plan {
         only_in(&self.from, &self.to)
     }
 
+    /// Returns the names of the nodes that receive keys.
+    pub(super) fn recipients(&self) -> BTreeSet<String> {
+        if self.from.format != self.to.format {
+            return self.to.nodes.iter().map(|node| node.name.clone()).collect();
+        }
+        self.moves
+            .iter()
+            .flat_map(|moves| &moves.by_set)
+            .flat_map(|(_, joined, _)| joined.clone())
+            .collect()
+    }
+
     /// Returns how many of the current nodes must be reachable to apply the plan. Every joining
     /// node must be reachable too, and a majority of the planned topology.
     pub fn needs(&self) -> usize {
@@ -183,7 +195,8 @@ impl Plan {
     }
 
     /// Returns the minimum and maximum duration of the change. The minimum applies if every node
-    /// responds, and the maximum if as many nodes are down as the change tolerates.
+    /// responds, and the maximum if as many nodes are down as the change tolerates. Neither includes
+    /// the wait for a quarantined or sealed member.
     pub fn duration(&self) -> (Duration, Duration) {
         let ttl = self.from.max_ttl().max(self.to.max_ttl());
         let lease = self.from.view_lease().max(self.to.view_lease());

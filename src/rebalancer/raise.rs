@@ -61,7 +61,7 @@ impl Rebalancer {
         }
         // A member that serves an older view may still grant lower fences.
         let members = view_nodes.view.members().map(|node| node.name.clone());
-        let adopted = Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
+        let adopted = Executor::new(self, &view_nodes, Goal::Keep)
             .awaiting(members.collect())
             .run(progress)
             .await;

@@ -37,12 +37,34 @@ pub(super) async fn obstacles(
         .filter(|(it, _)| view.index_of(&it.name).is_none())
     {
         check_lock_permissions(view, joining, snapshot).await?;
-        // A server that is out of memory still accepts a quarantine.
-        if joining.node.accepts_writes().await == Ok(false) {
-            obstacles.push((joining.name.to_string(), Obstacle::Refuses));
+    }
+    obstacles.extend(check_writes(view, to, snapshot).await);
+    Ok(obstacles)
+}
+
+/// Returns the planned nodes that reject writes, and the joining nodes that cannot be probed.
+///
+/// A server that is out of memory still accepts a quarantine, and extends leases. It cannot store the
+/// next view, so any change would end its leases.
+async fn check_writes(
+    view: &View,
+    to: &Topology,
+    snapshot: &ClusterSnapshot<'_>,
+) -> Vec<(String, Obstacle)> {
+    let mut probes = Vec::new();
+    for (NodeHandle { name, node, .. }, _) in snapshot.answers() {
+        if to.nodes.iter().any(|it| it.name == **name) {
+            probes.push(async move {
+                let obstacle = match node.accepts_writes().await {
+                    Ok(false) => Obstacle::Refuses,
+                    Err(_) if view.index_of(name).is_none() => Obstacle::Silent,
+                    _ => return None,
+                };
+                Some((name.to_string(), obstacle))
+            });
         }
     }
-    Ok(obstacles)
+    join_all(probes).await.into_iter().flatten().collect()
 }
 
 /// Fails if the user may lock keys on a member in `snapshot`, but not on the `joining` node.

@@ -44,7 +44,7 @@ impl Rebalancer {
         if let Some(name) = nodes.iter().find(is_unknown) {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
         }
-        let mut report = Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
+        let mut report = Executor::new(self, &view_nodes, Goal::Keep)
             .readmitting(nodes)
             .run(&mut progress)
             .await?;

@@ -206,7 +206,7 @@ impl Rebalancer {
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
         let observed = |name: &str| snapshot.status(name).and_then(|it| it.nonce.clone());
-        Executor::new(self, view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
+        Executor::new(self, view_nodes, Goal::Keep)
             .unsealing(names.clone(), |name| {
                 Some(observed(name).unwrap_or_default())
             })
@@ -273,7 +273,7 @@ impl Rebalancer {
                 causes,
             });
         }
-        Executor::new(self, &view_nodes, Goal::Keep, BTreeSet::new(), Vec::new())
+        Executor::new(self, &view_nodes, Goal::Keep)
             .unsealing(with_cohosted(&nodes, &snapshot), |_| None)
             .run(progress)
             .await

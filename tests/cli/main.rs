@@ -60,4 +60,5 @@ mod split_brain;
 mod tcp_server;
 mod testbed;
 mod top;
+mod unready_nodes;
 mod widths;

@@ -114,6 +114,8 @@ pub struct Transition {
     /// For each retired node that rejoins, the view that the node still serves. The node may be
     /// quarantined only while it serves that view (P10).
     retired: BTreeMap<String, ViewId>,
+    /// The nodes that the change moves keys to (P2).
+    recipients: BTreeSet<String>,
     /// The members whose seals are canceled, each with the nonce of that seal, or `None` for any.
     unsealed: BTreeMap<String, Option<Nonce>>,
     observations: BTreeMap<String, NodeObservation>,
@@ -140,6 +142,7 @@ impl Transition {
             view,
             fenced: BTreeSet::new(),
             retired: BTreeMap::new(),
+            recipients: BTreeSet::new(),
             unsealed: BTreeMap::new(),
             observations: BTreeMap::new(),
             majority_reached_at: None,
@@ -162,6 +165,14 @@ impl Transition {
     #[must_use]
     pub fn with_retired(mut self, nodes: impl IntoIterator<Item = (String, ViewId)>) -> Self {
         self.retired.extend(nodes);
+        self
+    }
+
+    /// Names the nodes that receive keys. If one is a quarantined or sealed member, it is readmitted
+    /// before the joint phase begins, because leases could not move to it (P2).
+    #[must_use]
+    pub fn with_recipients(mut self, names: impl IntoIterator<Item = String>) -> Self {
+        self.recipients.extend(names);
         self
     }
 
@@ -319,6 +330,9 @@ impl Transition {
             Goal::Reach { to, .. } => match self.view.next() {
                 Some(next) if next == to => self.end_joint_phase(now, to),
                 _ if self.view.topology() == to => Ok(self.check_adoption()),
+                _ if changes.keys().any(|name| self.recipients.contains(name)) => {
+                    Ok(Action::Blocked(self.members_not_serving()))
+                }
                 _ => self.begin_joint_phase(to),
             },
         }?;
@@ -1096,6 +1110,27 @@ mod tests {
         // The node loses its data again.
         script.sees("d", quarantined("nonce of d"));
         assert_same(&script.proposes(), &joint(5, &OLD, &NEW, 5));
+    }
+
+    #[test]
+    fn a_change_waits_for_a_quarantined_member_only_if_it_receives_keys() {
+        let with_b_excluded = |recipient: &str| {
+            let coordinator = Transition::new(reach(&OLD, &["b", "c"]), Arc::new(stable(4, &OLD)));
+            let mut script = Script::with(coordinator.with_recipients([recipient.into()]));
+            script.serve(&["a", "c"]);
+            script.sees("b", quarantined("x"));
+            script.excludes("b", &["a", "c"]);
+            script
+        };
+        assert!(with_b_excluded("c").proposes().next().is_some());
+
+        let mut script = with_b_excluded("b");
+        script.waits(script.now, TTL + LEASE, WaitReason::Quarantine);
+        let readmitted = script.proposes();
+        assert!(readmitted.next().is_none());
+        script.moves_to(readmitted);
+        script.serve(&OLD);
+        assert!(script.proposes().next().is_some());
     }
 
     #[test]

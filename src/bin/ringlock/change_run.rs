@@ -66,6 +66,9 @@ struct Retired {
 /// The step that a new node needs in a configuration with durable nodes.
 pub(crate) const DURABLE_ADVICE: &str = "if a new node is durable, add `durable = true` to its entry, and restart every process before that server first restarts: otherwise the restart counts as a data loss";
 
+/// The advice for a command that stops after its change was completed or rolled back.
+const ENDED_ADVICE: &str = "the final view is decided, so do not repeat the command: `ringlock status` shows the nodes that need attention, and `ringlock doctor` what to update in the configuration";
+
 /// Receives the progress of a change.
 pub(crate) type ProgressCallback<'a> = &'a mut dyn FnMut(&Progress);
 
@@ -80,7 +83,7 @@ pub(crate) async fn run(
     let mut interrupts = Interrupts::listen()?;
     let router = tokio::select! {
         router = connect(config.clone()) => router?,
-        exit = interrupts.recv() => return Err(interrupted(exit, None)),
+        exit = interrupts.recv() => return Err(interrupted(exit, "see the state of the cluster with `ringlock status`")),
     };
     let before = router.view();
     let rebalancer = change_options.apply_to(router.rebalancer());
@@ -88,7 +91,7 @@ pub(crate) async fn run(
     let mut watch = |progress: &Progress| reporter.change(progress);
     let done = tokio::select! {
         done = act(&rebalancer, &mut watch) => done,
-        exit = interrupts.recv() => return Err(interrupted(exit, Some(&router))),
+        exit = interrupts.recv() => return Err(interrupted(exit, recovery_advice(&before, &router.view()))),
     };
     drop(reporter);
     match done {
@@ -123,9 +126,17 @@ pub(crate) async fn run(
                 )
             })?;
         }
+        Err(error @ RebalanceError::Blocked { .. }) if has_ended(&before, &router.view()) => {
+            return Err(Failure::from(error).next(ENDED_ADVICE));
+        }
         Err(error) => return Err(change_failure(error, &router)),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns true if a change was completed or rolled back between the views `before` and `view`.
+fn has_ended(before: &View, view: &View) -> bool {
+    view.next().is_none() && (before.next().is_some() || before.topology() != view.topology())
 }
 
 impl ChangeReport {
@@ -189,18 +200,15 @@ fn human(reported: &ChangeReport) -> String {
     text
 }
 
-fn interrupted(exit: Exit, router: Option<&Router>) -> Failure {
-    let how = router.map_or(
-        "see the state of the cluster with `ringlock status`",
-        recovery_advice,
-    );
+fn interrupted(exit: Exit, how: &str) -> Failure {
     Failure::new(exit, "interrupted; completed steps remain in effect").next(how)
 }
 
-/// Returns advice on how to continue from the cluster's current state.
-fn recovery_advice(router: &Router) -> &'static str {
-    match router.view().next() {
+/// Returns advice on how to continue from `view`, for a command that began in `before`.
+fn recovery_advice(before: &View, view: &View) -> &'static str {
+    match view.next() {
         Some(_) => "`ringlock resume` finishes the change, `ringlock abort` rolls it back",
+        None if has_ended(before, view) => ENDED_ADVICE,
         None => {
             "the change is not known to have started: see `ringlock status`, then repeat the command"
         }
@@ -216,7 +224,7 @@ fn blocked_advice(nodes: &[(String, Obstacle)], router: &Router) -> &'static str
     {
         "make a new plan with `ringlock plan`, which checks the servers again"
     } else {
-        "bring these nodes back and repeat the command, or make a plan without them; `ringlock plan` shows the error of a new server, and `ringlock doctor` that of a member; a new server that this command has prepared redirects clients to this cluster until it is emptied"
+        "bring these nodes back and repeat the command, or make a plan without them (remove a member with `--and remove NODE`); `ringlock plan` shows the error of a new server or address, and `ringlock doctor` that of a member; a new server that this command has prepared redirects clients to this cluster until it is emptied"
     }
 }
 

@@ -350,27 +350,8 @@ impl Inspector<'_> {
     /// which the next one deletes.
     pub async fn try_writes(&mut self) -> Result<(), NodeError> {
         let names = ["try!id", "try!m", "try!c"].map(|name| self.server.state(name));
-        let scripts = self.with(async |exchange| exchange.load().await).await?;
-        let write = |out: &mut Vec<u8>| {
-            let [id, member, counters] = &names;
-            let script = |script| [b"EVALSHA", scripts.sha(script), b"3", id, member, counters];
-            command(out, &[b"DEL", id, member, counters]);
-            let mark = MARK.to_string();
-            let mark = mark.as_bytes();
-            let quarantine: [&[u8]; 5] = [b"", b"", b"try", b"try", mark];
-            command(
-                out,
-                &[&script(Script::Quarantine)[..], &quarantine].concat(),
-            );
-            let adopt: [&[u8]; 6] = [b"1", b"try", b"try", b"try", b"try", mark];
-            command(out, &[&script(Script::Adopt)[..], &adopt].concat());
-            command(out, &[b"DEL", id, member, counters]);
-        };
-        let answers = self.ask(write, 4).await?;
-        match ErrorReply::first(&answers) {
-            Some(error) => Err(error.explain()),
-            None => Ok(()),
-        }
+        let failure = self.with(async |exchange| exchange.trial_failure(&names).await);
+        failure.await?.map_or(Ok(()), Err)
     }
 
     /// Returns the reason that the server currently rejects writes, without writing anything.

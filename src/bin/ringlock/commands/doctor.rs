@@ -1,7 +1,7 @@
 //! `ringlock doctor`: finds problems and suggests fixes.
 
 pub(crate) mod checks;
-mod data_loss;
+pub(crate) mod data_loss;
 mod failover;
 mod node_list;
 pub(crate) mod spread;

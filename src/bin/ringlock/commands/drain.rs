@@ -62,7 +62,7 @@ pub(crate) async fn run(
 /// Describes the effect of removing the node.
 fn describe_removal(name: &str, plan: &Plan) -> String {
     let mut text = format!(
-        "node {name} will leave the cluster; locks stay available, and held locks stay valid, unless a node is sealed or down"
+        "node {name} will leave the cluster; locks stay available, and held locks stay valid, as long as every node, including this one, serves and accepts writes"
     );
     for moves in &plan.moves {
         let keys = match moves.prefix.as_str() {
@@ -81,7 +81,8 @@ fn describe_removal(name: &str, plan: &Plan) -> String {
     let left = plan.to.nodes.len();
     text + &format!(
         "\n{left} nodes remain, and a membership change needs {} of them\nthe change takes \
-         {min:.1?} to {max:.1?}; until then `ringlock abort` rolls it back",
+         {min:.1?} to {max:.1?}, plus the wait for any quarantined or sealed node; once keys have begun \
+         to move, `ringlock abort` rolls it back",
         left / 2 + 1
     )
 }

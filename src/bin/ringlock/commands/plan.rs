@@ -144,6 +144,7 @@ pub(crate) async fn run(
         .plan(changes.collect::<Vec<_>>())
         .await?;
     spread::check(&plan.to, &mut findings);
+    preflight::check_members(&members, &plan, &mut findings);
     let order = safe_order(&config, &plan, other_logins);
     check_durations(config, source.is_file(), &plan)?;
     check_fenced(fenced, &plan)?;

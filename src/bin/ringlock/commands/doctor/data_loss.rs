@@ -71,7 +71,7 @@ pub(super) fn check(
 }
 
 /// Warns of a server that can evict locks and has evicted keys before.
-fn check_evictions(name: &str, facts: &Facts, report: &mut Report) {
+pub(crate) fn check_evictions(name: &str, facts: &Facts, report: &mut Report) {
     const CHECK: &str = "evictions";
     if !facts.can_evict() || facts.check().is_err() {
         return;

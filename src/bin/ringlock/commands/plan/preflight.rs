@@ -1,17 +1,17 @@
-//! Preflight checks for a plan: whether the joining nodes are suitable, and how many held locks
-//! move.
+//! Preflight checks for a plan: whether the joining nodes are suitable, whether the members serve,
+//! and how many held locks move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringlock::node::redis::inspect::Server;
+use ringlock::node::redis::inspect::{EVICTION_CHOICES, Facts, Server};
 use ringlock::proto::membership::identity::names_redis_cluster;
 use ringlock::proto::membership::topology::{Topology, TopologyError};
 use ringlock::proto::membership::view::View;
-use ringlock::{Config, Key, NodeConfig, NodeError, NodeErrorKind, Plan};
+use ringlock::{Config, Key, NodeConfig, NodeError, NodeErrorKind, OnDataLoss, Plan};
 
 use crate::checklist::Report;
-use crate::cluster::{Cluster, ClusterSnapshot, ServerReport};
-use crate::commands::doctor::checks;
+use crate::cluster::{Cluster, ClusterSnapshot, ServerReport, State};
+use crate::commands::doctor::{checks, data_loss};
 use crate::output::Failure;
 
 /// How many lock keys are inspected on each node, at most.
@@ -43,6 +43,9 @@ pub(super) async fn check_joining_nodes(
             report.fail("own server", Some(name), detail, remedy);
         }
         family(name, &checks::family(seen), members, &mut report);
+        if view.index_of(name).is_none() && view.on_data_loss() == OnDataLoss::Wait {
+            check_evictions(name, &seen.facts, &mut report);
+        }
         // An existing member is expected to hold the cluster's keys, and a hash tag to share its server.
         if view.index_of(name).is_none()
             && !names_redis_cluster(&server_report.node.server.address())
@@ -65,6 +68,45 @@ pub(super) async fn check_joining_nodes(
         }
     }
     Ok((report, hosts))
+}
+
+/// Fails for a server that has evicted keys and is still nearly full. It accepts writes, but every
+/// further eviction counts as a data loss.
+fn check_evictions(name: &str, facts: &Facts, report: &mut Report) {
+    let number = |field| {
+        facts
+            .info(field)
+            .and_then(|it| it.parse::<u64>().ok())
+            .unwrap_or(0)
+    };
+    let (used, limit) = (number("used_memory"), number("maxmemory"));
+    if facts.can_evict() && number("evicted_keys") > 0 && limit > 0 && used >= limit - limit / 10 {
+        let detail = "the server has evicted keys and uses 90 % or more of its maxmemory, so leases that move to it can be lost";
+        report.fail("evictions", Some(name), detail, EVICTION_CHOICES);
+    } else {
+        data_loss::check_evictions(name, facts, report);
+    }
+}
+
+/// Warns of each member that cannot take part in the change at the moment.
+pub(super) fn check_members(members: &ClusterSnapshot<'_>, plan: &Plan, report: &mut Report) {
+    for (ServerReport { name, .. }, (state, _)) in
+        members.server_reports.iter().zip(members.states())
+    {
+        let is_leaving = plan.leavers().any(|it| it == name);
+        let consequence = match state {
+            _ if !members.is_member(name) => continue,
+            State::Serving | State::Settling | State::Behind => continue,
+            State::Refusing | State::Sealed if is_leaving => {
+                "the change can end the leases that it still has"
+            }
+            _ if is_leaving => continue,
+            _ => "it can delay or block the change, and leases that move to it can be lost",
+        };
+        let detail = format!("the node is {}: {consequence}", state.as_str());
+        let remedy = "if possible, first correct what `ringlock status` reports for it, then make a new plan";
+        report.warn("member", Some(name), detail, remedy);
+    }
 }
 
 /// Checks whether running routers can log in to the new nodes. Routers know the other nodes'
@@ -205,9 +247,7 @@ pub(super) async fn count_moving_locks(
         text += "; more locks exist than were scanned";
     }
     if silent > 0 {
-        text += &format!(
-            "; {silent} of the nodes could not be scanned, and a lock that moves to an unreachable node can be lost"
-        );
+        text += &format!("; {silent} of the nodes could not be scanned");
     }
     Ok(text)
 }

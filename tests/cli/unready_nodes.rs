@@ -1,0 +1,88 @@
+//! A change involves a server that replies, but cannot take leases.
+
+use ringlock_test_support::least_user;
+
+use crate::membership::JOINT;
+use crate::old_plans::assert_refused;
+use crate::refusing::{self, require_replicas};
+use crate::snapshots::succeed;
+use crate::testbed::Testbed;
+
+#[test]
+fn a_full_member_blocks_every_change_except_its_removal() {
+    let testbed = Testbed::short(3, 3, 1);
+    refusing::run(&testbed.servers[1], &["CONFIG", "SET", "maxmemory", "1"]);
+    succeed(
+        &testbed,
+        "ringlock plan remove c --out plan.json | grep 'the node is refusing'",
+    );
+    assert_refused(&testbed, "blocked: b answers, but refuses");
+    succeed(&testbed, "ringlock drain b");
+}
+
+#[test]
+fn a_quarantined_member_is_readmitted_before_keys_move_to_it() {
+    let testbed = Testbed::short(3, 3, 1);
+    testbed.servers[1].flush();
+    let drain = testbed.begin(&["drain", "c"], JOINT);
+    let is_serving = redis::cmd("EXISTS")
+        .arg("ringlock!id")
+        .query(&mut testbed.servers[1].client());
+    assert_eq!(is_serving, Ok(true));
+    assert_eq!(drain.end().code, 0);
+}
+
+#[test]
+fn a_change_that_is_blocked_after_its_final_view_says_so() {
+    let testbed = Testbed::with_times(4, 4, 1, "max_ttl = \"3s\"\nview_lease = \"300ms\"");
+    let drain = testbed.begin(&["drain", "d", "--patience", "2s"], JOINT);
+    require_replicas(&testbed.servers[1], "1");
+    let run = drain.end();
+    assert!(
+        run.code == 3 && run.stderr.contains("the final view is decided"),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn a_plan_refuses_a_server_that_denies_any_required_command() {
+    let testbed = Testbed::short(2, 1, 1);
+    let plan = ["plan", "add", "b", "--url", &testbed.urls()[1]];
+    let rules = least_user("unused");
+    let commands = rules.iter().filter_map(|rule| rule.strip_prefix('+'));
+    for command in commands.filter(|it| !["select", "client|tracking"].contains(it)) {
+        let denial = ["ACL", "SETUSER", "default", "+@all", &format!("-{command}")];
+        refusing::run(&testbed.servers[1], &denial);
+        let run = testbed.run(&plan);
+        assert_eq!(run.code, 3, "{command}: {run:?}");
+    }
+    refusing::run(&testbed.servers[1], &["ACL", "SETUSER", "default", "+@all"]);
+    assert_eq!(testbed.run(&plan).code, 0);
+}
+
+#[test]
+fn a_plan_refuses_an_evicting_server_until_it_has_room() {
+    let testbed = Testbed::short(2, 1, 1);
+    let (joining, value) = (&testbed.servers[1], "x".repeat(100_000));
+    refusing::run(
+        joining,
+        &["CONFIG", "SET", "maxmemory-policy", "volatile-lru"],
+    );
+    refusing::run(joining, &["CONFIG", "SET", "maxmemory", "10mb"]);
+    for key in 0..150 {
+        refusing::run(joining, &["SET", &key.to_string(), &value, "EX", "600"]);
+    }
+    let plan = ["plan", "add", "b", "--url", &testbed.urls()[1]];
+    let run = testbed.run(&plan);
+    assert!(
+        run.code == 3 && run.stderr.contains("check: evictions"),
+        "{run:?}"
+    );
+
+    refusing::run(joining, &["CONFIG", "SET", "maxmemory", "100mb"]);
+    let run = testbed.run(&plan);
+    assert!(
+        run.code == 0 && run.stderr.contains("has evicted"),
+        "{run:?}"
+    );
+}
