@@ -144,6 +144,12 @@ fn replicas(seen: &Inspection<'_>) -> u64 {
 /// Checks that the primary stops writing when it loses any replica. With a lower
 /// `min-replicas-to-write`, one replica can stay with it while another is promoted.
 async fn check_settings(seen: &mut Inspection<'_>, server: &Server) -> Result<(), String> {
+    let version = seen.facts.version();
+    if scripts_ignore_min_replicas(version) {
+        return Err(format!(
+            "Redis {version} ignores {MIN_REPLICAS} in scripts, so upgrade it to 6.2.7 or later"
+        ));
+    }
     let needed = replicas(seen).max(1);
     let min_replicas = numeric_setting(seen, MIN_REPLICAS).await?;
     if min_replicas < needed {
@@ -177,8 +183,31 @@ async fn check_settings(seen: &mut Inspection<'_>, server: &Server) -> Result<()
     Ok(())
 }
 
+/// Returns true for the supported versions that grant and extend locks without enough replicas.
+fn scripts_ignore_min_replicas(version: &str) -> bool {
+    let patch = version
+        .strip_prefix("6.2.")
+        .and_then(|it| it.parse::<u32>().ok());
+    patch.is_some_and(|it| it < 7)
+}
+
 async fn numeric_setting(seen: &mut Inspection<'_>, name: &str) -> Result<u64, String> {
     let value = seen.inspector.setting(name).await.ok().flatten();
     let number = value.and_then(|value| value.parse().ok());
     number.ok_or_else(|| format!("{name} cannot be read"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::scripts_ignore_min_replicas;
+
+    #[test]
+    fn scripts_respect_min_replicas_from_redis_6_2_7() {
+        for version in ["6.2.0", "6.2.6"] {
+            assert!(scripts_ignore_min_replicas(version), "{version}");
+        }
+        for version in ["6.2.7", "6.2.14", "7.0.0", "7.2.4"] {
+            assert!(!scripts_ignore_min_replicas(version), "{version}");
+        }
+    }
 }
