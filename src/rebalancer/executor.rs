@@ -45,6 +45,8 @@ pub(crate) struct Executor<'a> {
     /// The cluster's view when the change started.
     from: Arc<View>,
     blocked_since: Option<Instant>,
+    /// The nodes that the plan moves keys to.
+    recipients: BTreeSet<String>,
     /// The nodes that failed the last [`readiness`] check.
     unready: Vec<(String, Obstacle)>,
     /// The members that must serve the final view, even if they are unreachable now.
@@ -68,6 +70,7 @@ impl<'a> Executor<'a> {
             begun: clock::now(),
             from: Arc::clone(&view_nodes.view),
             blocked_since: None,
+            recipients: BTreeSet::new(),
             unready: Vec::new(),
             awaited: BTreeSet::new(),
             is_outdating: false,
@@ -78,6 +81,7 @@ impl<'a> Executor<'a> {
 
     /// Uses what `plan` says about the fenced, retired and receiving nodes.
     pub(crate) fn applying(mut self, plan: &Plan) -> Self {
+        self.recipients = plan.recipients();
         let retired = plan
             .retired
             .iter()
@@ -86,7 +90,7 @@ impl<'a> Executor<'a> {
             .transition
             .with_fenced(plan.fenced.clone())
             .with_retired(retired)
-            .with_recipients(plan.recipients());
+            .with_recipients(self.recipients.clone());
         self
     }
 
@@ -290,7 +294,8 @@ impl<'a> Executor<'a> {
         let view = Arc::clone(self.transition.view());
         if let (None, Some(to)) = (view.next(), proposal.next()) {
             let registry = self.rebalancer.leases.membership.registry();
-            let nodes = readiness::obstacles(&view, to, snapshot, registry).await?;
+            let nodes =
+                readiness::obstacles(&view, to, &self.recipients, snapshot, registry).await?;
             if !nodes.is_empty() {
                 self.unready.clone_from(&nodes);
                 // Each check opens connections, so it is never repeated at the fast interval.

@@ -176,9 +176,11 @@ impl Plan {
         only_in(&self.from, &self.to)
     }
 
-    /// Returns the names of the nodes that receive keys.
+    /// Returns the names of the nodes that receive keys. With fewer replicas, that is every node,
+    /// because a key can come to depend on a replica that it did not need before.
     pub(super) fn recipients(&self) -> BTreeSet<String> {
-        if self.from.format != self.to.format {
+        let has_fewer_replicas = self.moves.iter().any(|it| it.replicas.1 < it.replicas.0);
+        if has_fewer_replicas || self.from.format != self.to.format {
             return self.to.nodes.iter().map(|node| node.name.clone()).collect();
         }
         self.moves

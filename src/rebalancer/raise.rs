@@ -1,6 +1,5 @@
 //! Raises a cluster's fencing tokens above a token that a resource has stored.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Progress, RebalanceError, Rebalancer, Report};

@@ -1,6 +1,8 @@
 //! The last checks before a change starts to move keys (P2). Its plan may be old, and in the joint
 //! phase a key can be locked only if its new replicas work too.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::join_all;
 
 use crate::cluster::nodes::NodeHandle;
@@ -13,56 +15,54 @@ use crate::proto::membership::view::View;
 use crate::proto::quorum::majority;
 use crate::rebalancer::error::RebalanceError;
 
-/// Returns the nodes that keep the change from `view` to `to` from starting. `snapshot` is the poll of
-/// the members and the joining nodes.
+/// Returns the nodes that keep the change from `view` to `to` from starting. It moves keys to
+/// `recipients`. `snapshot` is the poll of the members and the joining nodes.
 pub(super) async fn obstacles(
     view: &View,
     to: &Topology,
+    recipients: &BTreeSet<String>,
     snapshot: &ClusterSnapshot<'_>,
     registry: &NodeRegistry,
 ) -> Result<Vec<(String, Obstacle)>, RebalanceError> {
+    let mut obstacles = unwritable_nodes(view, to, snapshot).await;
     // B7: without this majority, the change could not finish.
-    let silent: Vec<_> = to
-        .nodes
-        .iter()
-        .filter(|it| snapshot.status(&it.name).is_none())
-        .map(|it| (it.name.clone(), Obstacle::Silent))
-        .collect();
-    if to.nodes.len() - silent.len() < majority(to.nodes.len()) {
-        return Ok(silent);
+    if to.nodes.len() - obstacles.len() < majority(to.nodes.len()) {
+        return Ok(obstacles);
     }
-    let mut obstacles = check_moves(view, to, snapshot, registry).await?;
+    // A member that is down may never return, so it does not block a change.
+    obstacles.retain(|(name, obstacle)| {
+        view.index_of(name).is_none() || *obstacle == Obstacle::Refuses && recipients.contains(name)
+    });
+    obstacles.extend(check_moves(view, to, snapshot, registry).await?);
     for (joining, _) in snapshot
         .answers()
         .filter(|(it, _)| view.index_of(&it.name).is_none())
     {
         check_lock_permissions(view, joining, snapshot).await?;
     }
-    obstacles.extend(check_writes(view, to, snapshot).await);
     Ok(obstacles)
 }
 
-/// Returns the planned nodes that reject writes, and the joining nodes that cannot be probed.
-///
-/// A server that is out of memory still accepts a quarantine, and extends leases. It cannot store the
-/// next view, so any change would end its leases.
-async fn check_writes(
+/// Returns the nodes of `to` that are down or reject writes. This needs a probe, because a server that
+/// is out of memory still accepts a quarantine and a view.
+async fn unwritable_nodes(
     view: &View,
     to: &Topology,
     snapshot: &ClusterSnapshot<'_>,
 ) -> Vec<(String, Obstacle)> {
     let mut probes = Vec::new();
-    for (NodeHandle { name, node, .. }, _) in snapshot.answers() {
-        if to.nodes.iter().any(|it| it.name == **name) {
-            probes.push(async move {
-                let obstacle = match node.accepts_writes().await {
-                    Ok(false) => Obstacle::Refuses,
-                    Err(_) if view.index_of(name).is_none() => Obstacle::Silent,
-                    _ => return None,
-                };
-                Some((name.to_string(), obstacle))
-            });
-        }
+    for Node { name, .. } in &to.nodes {
+        let answer = snapshot.answers().find(|(it, _)| *it.name == **name);
+        probes.push(async move {
+            let Some((handle, _)) = answer else {
+                return Some((name.clone(), Obstacle::Silent));
+            };
+            match handle.node.accepts_writes().await {
+                Ok(false) => Some((name.clone(), Obstacle::Refuses)),
+                Err(_) if view.index_of(name).is_none() => Some((name.clone(), Obstacle::Silent)),
+                _ => None,
+            }
+        });
     }
     join_all(probes).await.into_iter().flatten().collect()
 }

@@ -1,40 +1,75 @@
 //! A change involves a server that replies, but cannot take leases.
 
-use ringlock_test_support::least_user;
+use ringlock_test_support::edition::Edition;
+use ringlock_test_support::{RedisServer, least_user};
 
 use crate::membership::JOINT;
 use crate::old_plans::assert_refused;
 use crate::refusing::{self, require_replicas};
-use crate::snapshots::succeed;
-use crate::testbed::Testbed;
+use crate::snapshots::{change, succeed};
+use crate::testbed::{Job, Testbed};
+
+const LONGER: &str = "max_ttl = \"3s\"\nview_lease = \"300ms\"";
+
+fn fill(server: &RedisServer) {
+    refusing::run(server, &["CONFIG", "SET", "maxmemory", "1"]);
+}
 
 #[test]
-fn a_full_member_blocks_every_change_except_its_removal() {
-    let testbed = Testbed::short(3, 3, 1);
-    refusing::run(&testbed.servers[1], &["CONFIG", "SET", "maxmemory", "1"]);
+fn keys_do_not_move_to_a_full_member() {
+    let testbed = Testbed::short(4, 4, 1);
+    fill(&testbed.servers[1]);
     succeed(
         &testbed,
         "ringlock plan remove c --out plan.json | grep 'the node is refusing'",
     );
     assert_refused(&testbed, "blocked: b answers, but refuses");
-    succeed(&testbed, "ringlock drain b");
 }
 
 #[test]
-fn a_quarantined_member_is_readmitted_before_keys_move_to_it() {
-    let testbed = Testbed::short(3, 3, 1);
-    testbed.servers[1].flush();
-    let drain = testbed.begin(&["drain", "c"], JOINT);
-    let is_serving = redis::cmd("EXISTS")
-        .arg("ringlock!id")
-        .query(&mut testbed.servers[1].client());
-    assert_eq!(is_serving, Ok(true));
-    assert_eq!(drain.end().code, 0);
+fn a_full_member_keeps_its_leases_through_new_views() {
+    std::thread::scope(|scope| {
+        for edition in Edition::ALL {
+            scope.spawn(move || assert_full_member_keeps_its_lease(edition));
+        }
+    });
+}
+
+fn assert_full_member_keeps_its_lease(edition: Edition) {
+    let servers = (0..3).map(|_| RedisServer::start_edition(edition, &[]));
+    let testbed = Testbed::from_servers(servers.collect(), 1);
+    testbed.configure(&testbed.urls(), 1, LONGER);
+    succeed(&testbed, "ringlock init --now");
+    let job = Job::start(&testbed, &["k", "--ttl", "3s"], "echo ready; cat");
+    let owner = (0..3)
+        .find(|&node| testbed.get(node, "k").is_some())
+        .unwrap();
+    fill(&testbed.servers[owner]);
+    succeed(&testbed, "ringlock abort --outdate-plans --patience 5s");
+    // This takes max_ttl, so the lease must be extended meanwhile.
+    change(&testbed, &format!("remove {}", ["a", "b", "c"][owner]));
+    let run = job.end(true);
+    assert_eq!(run.code, 0, "{edition:?}: {run:?}");
+}
+
+#[test]
+fn a_quarantined_member_is_readmitted_before_keys_depend_on_it() {
+    for (replicas, planned) in [(1, ["remove", "c"]), (3, ["replicas", "1"])] {
+        let testbed = Testbed::short(3, 3, replicas);
+        let plan = testbed.plan(&planned);
+        testbed.servers[1].flush();
+        let apply = testbed.begin(&["apply", &plan], JOINT);
+        let is_serving = redis::cmd("EXISTS")
+            .arg("ringlock!id")
+            .query(&mut testbed.servers[1].client());
+        assert_eq!(is_serving, Ok(true), "{planned:?}");
+        assert_eq!(apply.end().code, 0);
+    }
 }
 
 #[test]
 fn a_change_that_is_blocked_after_its_final_view_says_so() {
-    let testbed = Testbed::with_times(4, 4, 1, "max_ttl = \"3s\"\nview_lease = \"300ms\"");
+    let testbed = Testbed::with_times(4, 4, 1, LONGER);
     let drain = testbed.begin(&["drain", "d", "--patience", "2s"], JOINT);
     require_replicas(&testbed.servers[1], "1");
     let run = drain.end();

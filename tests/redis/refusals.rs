@@ -535,6 +535,26 @@ async fn every_script_is_loaded_again() {
     }
 }
 
+#[tokio::test]
+async fn a_full_server_accepts_a_restamp() {
+    for edition in Edition::ALL {
+        let (server, url) = start(edition);
+        let node = serving(&url, RedisOptions::default()).await;
+        run(
+            &mut server.client(),
+            &["HSET ringlock!m inc earlier", "CONFIG SET maxmemory 1"],
+        );
+        let restamp = Request::Restamp {
+            expected: "earlier".into(),
+        };
+        assert_eq!(
+            ask(&node, restamp, LONG).await,
+            Ok(Reply::Done),
+            "{edition:?}"
+        );
+    }
+}
+
 /// After a release, its own acquire is not sent again.
 #[tokio::test]
 async fn no_acquire_is_sent_again_behind_its_release() {

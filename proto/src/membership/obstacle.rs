@@ -27,7 +27,7 @@ impl fmt::Display for Obstacle {
             ),
             Self::Behind => f.write_str("does not serve the view yet"),
             Self::Refuses => f.write_str(
-                "answers, but refuses to store the view: check its disk, memory, replicas and maxclients, or restart it",
+                "answers, but refuses writes: check its disk, memory, replicas and maxclients",
             ),
         }
     }

@@ -235,7 +235,7 @@ pub(crate) fn change_failure(error: RebalanceError, router: &Router) -> Failure 
     match error {
         E::Blocked { nodes } => failure.next(blocked_advice(&nodes, router)),
         E::TooFewVotes { .. } => failure.next(
-            "too few nodes are reachable and still have their data: `ringlock status` prints the recovery command",
+            "a vote needs a majority of nodes that are reachable, accept writes and still have their data: `ringlock status` shows what to repair, or the recovery command",
         ),
         _ => failure,
     }

@@ -13,6 +13,9 @@ if member[1] ~= ARGV[4] or member[2] ~= ARGV[5] then
   return { ARGV[#ARGV], { serving or '', member[1] or '', member[2] or '' } }
 end
 if tonumber(member[3] or -1) < tonumber(ARGV[1]) then
+  -- Deletes nothing. A full server lets a script finish once it has run a write command, and it
+  -- needs the view to keep extending its leases.
+  redis.call('HDEL', KEYS[2], '')
   -- `epoch` is there from ADOPT to QUARANTINE.
   if member[4] and not member[3] then
     local time = redis.call('TIME')

@@ -6,6 +6,8 @@ local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch')
 if member[2] ~= ARGV[1] then
   return { ARGV[#ARGV], { redis.call('GET', KEYS[1]) or '', member[1] or '', member[2] or '' } }
 end
+-- As in ADOPT: lets the script finish on a full server.
+redis.call('HDEL', KEYS[2], '')
 redis.call('HSET', KEYS[2], 'inc', ARGV[2])
 redis.call('HDEL', KEYS[2], 'evicted')
 if member[3] then
