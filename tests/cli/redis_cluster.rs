@@ -3,6 +3,7 @@
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisCluster, RedisServer};
 
+use crate::refusing;
 use crate::testbed::{Testbed, until};
 
 #[test]
@@ -149,4 +150,45 @@ fn a_proposal_uses_the_configuration() {
         let run = testbed.run(&["init", "--cluster", &url]);
         assert_eq!(run.code, code, "{settings}: {run:?}");
     }
+}
+
+#[test]
+fn the_proposal_for_one_primary_lists_its_replica() {
+    let start = || {
+        RedisServer::start_in_cluster_mode(Edition::System, &["--repl-diskless-sync-delay", "0"])
+    };
+    let ((primary, port, bus), (replica, replica_port, _)) = (start(), start());
+    refusing::run(&primary, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    refusing::run(
+        &replica,
+        &[
+            "CLUSTER",
+            "MEET",
+            "127.0.0.1",
+            &port.to_string(),
+            &bus.to_string(),
+        ],
+    );
+    let mut client = primary.client();
+    let id: String = redis::cmd("CLUSTER")
+        .arg("MYID")
+        .query(&mut client)
+        .unwrap();
+    until("the replica knows the primary", || {
+        redis::cmd("CLUSTER")
+            .arg(&["REPLICATE", &id])
+            .exec(&mut replica.client())
+            .is_ok()
+    });
+    until("the primary serves, and has its replica", || {
+        let info: String = redis::cmd("INFO").query(&mut client).unwrap();
+        info.contains("state=online") && redis::cmd("GET").arg("k").exec(&mut client).is_ok()
+    });
+    let url = format!("redis+cluster://127.0.0.1:{port}");
+    let run = Testbed::from_servers(Vec::new(), 1).run(&["init", "--cluster", &url]);
+    assert!(
+        run.stdout
+            .contains(&format!("{url},127.0.0.1:{replica_port}?tag=")),
+        "{run:?}"
+    );
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::process::ExitCode;
 
-use ringlock::node::redis::inspect::Server;
+use ringlock::node::redis::inspect::{Facts, Server};
 use ringlock::{Config, NodeConfig, NodeError};
 use serde::Serialize;
 
@@ -56,15 +56,20 @@ pub(super) async fn run(
     let seen = async {
         let mut inspector = servers[0].open().await?;
         let primaries = inspector.primaries(&servers).await?;
+        let mut seeds = primaries.clone();
+        // After a failover of the only primary, no other primary could redirect a new process.
+        if primaries.iter().all(|it| *it == primaries[0]) {
+            seeds.extend(replicas(&inspector.facts().await?));
+        }
         // Servers usually share their settings, so one is checked here; `doctor` checks each.
-        Ok::<_, NodeError>((primaries, partial_coverage(&mut inspector).await))
+        Ok::<_, NodeError>((primaries, seeds, partial_coverage(&mut inspector).await))
     };
-    let (primaries, coverage) = seen.await.map_err(|error| {
+    let (primaries, seeds, coverage) = seen.await.map_err(|error| {
         Failure::new(Exit::Failed, error.to_string())
             .next("specify servers of a Redis Cluster whose slots are all served")
     })?;
     let (url, has_secret) = without_password(url);
-    let url = with_servers(&url, &primaries);
+    let url = with_servers(&url, &seeds);
     let mut known: BTreeMap<&str, usize> = BTreeMap::new();
     let mut nodes: Vec<Proposed> = Vec::new();
     for (tag, primary) in tags.iter().zip(&primaries) {
@@ -113,8 +118,25 @@ fn without_password(url: &str) -> (String, bool) {
     }
 }
 
-/// Adds the primaries to the URL, because its original servers may be gone when a process starts.
-fn with_servers(url: &str, primaries: &[String]) -> String {
+/// Returns the `host:port` of each replica that is connected to a primary.
+fn replicas(facts: &Facts) -> Vec<String> {
+    let address = |line: &str| {
+        let field = |name| line.split(',').find_map(|it| it.strip_prefix(name));
+        let (host, port) = (field("ip=")?, field("port=")?);
+        Some(if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        })
+    };
+    (0..)
+        .map_while(|index| facts.info(&format!("slave{index}")))
+        .filter_map(address)
+        .collect()
+}
+
+/// Adds `seeds` to the URL, because its original servers may be gone when a process starts.
+fn with_servers(url: &str, seeds: &[String]) -> String {
     // The whole URL may be an environment variable.
     let Some((scheme, rest)) = url.split_once("://") else {
         return url.into();
@@ -123,9 +145,9 @@ fn with_servers(url: &str, primaries: &[String]) -> String {
     let (login, hosts) = rest.split_at(hosts_at);
     let (hosts, database) = hosts.split_at(hosts.find('/').unwrap_or(hosts.len()));
     let mut servers: Vec<&str> = hosts.split(',').collect();
-    for primary in primaries {
-        if servers.len() < MAX_SERVERS && !servers.contains(&&**primary) {
-            servers.push(primary);
+    for seed in seeds {
+        if servers.len() < MAX_SERVERS && !servers.contains(&&**seed) {
+            servers.push(seed);
         }
     }
     let database = database.trim_end_matches('/');
