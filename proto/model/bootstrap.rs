@@ -170,6 +170,10 @@ impl Explored {
             Source::ForceInChange(plan) => return self.force_in_change(world, plan),
             Source::File(plan) | Source::FileAfterReading(plan) => (plan, true),
             Source::Urls(plan) => (plan, false),
+            Source::UrlsOfEmptyServers(plan) => {
+                let goal = Goal::first(plan.topology(), false, false);
+                return world.are_empty(plan.homes()).then(|| (goal, plan.homes()));
+            }
         };
         let has_read = matches!(self.source(who), Source::FileAfterReading(_));
         self.configured_goal(
@@ -363,7 +367,8 @@ impl Explored {
         }
         let is_waiting = || matches!(run.bootstrap.next(fresh), Ok(Step::Wait(_)));
         let is_polled = match (self.source(who), self.scenario.loss) {
-            (Source::OutdatedForce(_), _) => is_waiting(),
+            _ if self.scenario.is(Mutant::EmptyMemberIgnored) => false,
+            (Source::OutdatedForce(_) | Source::UrlsOfEmptyServers(_), _) => is_waiting(),
             // A spare's wait begins with the first observation.
             (_, Some(Loss::OutdatedSpare)) => run.nonces == 0 || is_waiting(),
             _ => false,

@@ -197,6 +197,21 @@ pub(crate) const ONE_URL: Scenario = Scenario {
     ..STALE_FILE
 };
 
+/// One of two nodes restarts empty, and a process names only that one. A router polls both, but its
+/// bootstrap makes no progress.
+pub(crate) const EMPTY_MEMBER_OF_TWO: Scenario = Scenario {
+    name: "one URL of two meets an empty server",
+    nodes: 2,
+    replicas: 1,
+    attempts: [0, 0],
+    horizon: 3,
+    loss: Some(Loss::Wipe),
+    sources: &[Source::UrlsOfEmptyServers(ONE_NODE)],
+    claims: &[Claim::OneCluster],
+    coverage: &[Seen::Disturbed],
+    ..ONE_URL
+};
+
 /// The server restarts with a snapshot while no router runs.
 pub(crate) const ONE_URL_ALONE: Scenario = Scenario {
     name: "one URL of three meets a snapshot",
@@ -482,6 +497,7 @@ impl Explored {
 }
 
 each_holds! {
+    an_empty_member_of_two_breaks_no_claim: EMPTY_MEMBER_OF_TWO,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_breaks_no_claim: FAILOVER,
     #[ignore = "minutes: scripts/model.sh"]

@@ -135,6 +135,8 @@ pub(crate) enum Source {
     ReferredAfterReading(Plan),
     /// A list of URLs.
     Urls(Plan),
+    /// The same list meets only empty servers, and a router polls them during the wait.
+    UrlsOfEmptyServers(Plan),
     /// A list of the current URLs, through which the process has found an earlier view with this plan.
     OutdatedView(Plan),
     /// A process that knows the first view, and two addresses of the key's owner.
@@ -537,6 +539,8 @@ pub(crate) enum Mutant {
     SpareRecordCounts,
     /// A router does not replace the view that a spare has stored.
     SpareViewKept,
+    /// A router leaves an empty member to a bootstrap that never reaches it.
+    EmptyMemberIgnored,
     /// A server that refuses a new quarantine joins with its earlier nonce.
     EarlierNonceJoins,
     /// A bootstrap ignores the requirements and the view that other processes have stored.

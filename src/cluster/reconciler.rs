@@ -24,7 +24,7 @@
 //! | a node has a newer view | switch to that view | G10, B6 |
 //! | the cluster was recreated, but not at a higher epoch | propose a higher epoch | V5 |
 //! | a joining node denies this router's user | roll back the change | P5 |
-//! | half or more lost their data, and all members respond | bootstrap, if allowed | B8, T6, T11 |
+//! | half or more lost their data, and all members respond | bootstrap, if allowed; if that fails, as below | B8, T6, T11 |
 //! | any other | execute the next step of the [`Transition`] | M1, M2, V3, B16 |
 //!
 //! In the last row, a member that lost its data goes through these steps:
@@ -103,6 +103,8 @@ struct Reconciler {
     proposal_timer: ProposalTimer,
     /// The running bootstrap, if any, after half or more of the members lost their data.
     bootstrap: RestartTask,
+    /// Whether a bootstrap has just failed, and may have left empty members without a quarantine.
+    has_skipped_members: bool,
     /// The nodes whose readmission wait has already been logged.
     announced: Vec<String>,
 }
@@ -135,6 +137,7 @@ impl Reconciler {
             membership: Arc::downgrade(membership),
             proposal_timer: ProposalTimer::default(),
             bootstrap: RestartTask::default(),
+            has_skipped_members: false,
             announced: Vec::new(),
         }
     }
@@ -158,7 +161,10 @@ impl Reconciler {
             drop(view_nodes);
             let is_wanted = tokio::select! {
                 Some(started) = self.bootstrap.join() => {
-                    if !self.on_bootstrap_end(started) {
+                    self.has_skipped_members = started
+                        .as_ref()
+                        .is_err_and(|error| driver::has_requests_despite(&transition, error));
+                    if !self.on_bootstrap_end(started) && !self.has_skipped_members {
                         // Ignore the reconnects that the failed bootstrap caused, which would
                         // otherwise trigger another check immediately.
                         polled_at = clock::now();
@@ -332,7 +338,11 @@ impl Reconciler {
         let context = restart_context(view_nodes, &snapshot, &self.registry).await?;
         // T1: the bootstrap needs its own nonce on every member. Quarantining a member here could
         // replace that nonce and make the bootstrap repeat its work.
-        if self.assess_recovery(view_nodes, &snapshot, &context) {
+        //
+        // T5: quarantine the members that a failed bootstrap has skipped, or a process with a
+        // partial node list could create a second cluster there.
+        let has_skipped_members = std::mem::take(&mut self.has_skipped_members);
+        if self.assess_recovery(view_nodes, &snapshot, &context) && !has_skipped_members {
             return Ok(self.await_quick_bootstrap(&view_nodes.view).await);
         }
         // T5: no node serves this view, so it may come from an old snapshot. A quarantine would

@@ -1,13 +1,15 @@
-//! A change involves a server that replies, but cannot take leases.
+//! A change or bootstrap involves a server that replies, but cannot take leases.
 
+use ringlock::{Config, Router};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisServer, least_user};
 
+use crate::lowered_epochs::record;
 use crate::membership::JOINT;
 use crate::old_plans::assert_refused;
 use crate::refusing::{self, require_replicas};
 use crate::snapshots::{change, succeed};
-use crate::testbed::{Job, Testbed};
+use crate::testbed::{Job, Testbed, until};
 
 const LONGER: &str = "max_ttl = \"3s\"\nview_lease = \"300ms\"";
 
@@ -50,6 +52,47 @@ fn assert_full_member_keeps_its_lease(edition: Edition) {
     change(&testbed, &format!("remove {}", ["a", "b", "c"][owner]));
     let run = job.end(true);
     assert_eq!(run.code, 0, "{edition:?}: {run:?}");
+}
+
+#[test]
+fn the_only_server_is_replaced_under_a_reader_while_it_is_full() {
+    let testbed = Testbed::with_times(2, 1, 1, &format!("{LONGER}\nshared_leases = true"));
+    let job = Job::start(
+        &testbed,
+        &["k", "--shared", "--ttl", "3s"],
+        "echo ready; cat",
+    );
+    fill(&testbed.servers[0]);
+    change(
+        &testbed,
+        &format!("replace a --by b --url {}", testbed.urls()[1]),
+    );
+    let run = job.end(true);
+    assert_eq!(run.code, 0, "{run:?}");
+}
+
+#[test]
+fn a_full_survivor_does_not_block_a_bootstrap() {
+    let testbed = Testbed::short(3, 3, 3);
+    fill(&testbed.servers[0]);
+    testbed.servers[1..].iter().for_each(RedisServer::flush);
+    succeed(&testbed, "ringlock exec k --wait 20s -- true");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_quarantines_an_empty_member_although_the_survivor_refuses_the_bootstrap() {
+    let testbed = Testbed::short(2, 2, 1);
+    testbed.remove_init_now();
+    let _router = Router::connect(Config::load(testbed.file()).unwrap())
+        .await
+        .unwrap();
+    require_replicas(&testbed.servers[0], "1");
+    testbed.servers[1].flush();
+    until("b knows the size of its cluster", || {
+        record(&testbed.servers[1]).is_some_and(|it| it.requirements.members == 2)
+    });
+    require_replicas(&testbed.servers[0], "0");
+    succeed(&testbed, "ringlock exec k --wait 20s -- true");
 }
 
 #[test]

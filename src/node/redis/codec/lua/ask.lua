@@ -92,6 +92,9 @@ local function extend(key, holder, token, ttl, slot, floor, heals)
   elseif not redis.call('ZSCORE', key, token) then
     if not heals then return { 'lost' } end
     reply = 'made'
+  else
+    -- Removes nothing. A full server refuses ZADD as a script's first write.
+    redis.call('ZREM', key, '')
   end
   add(key, token, now() + ttl)
   local count = counter(slot)

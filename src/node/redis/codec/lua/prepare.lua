@@ -9,5 +9,7 @@ if serving ~= ARGV[1] or member[2] ~= ARGV[3] then
   return { ARGV[#ARGV], { serving, member[1] or '', member[2] or '' } }
 end
 if member[3] and member[3] > ARGV[2] then return { ARGV[#ARGV], member[3] } end
+-- As in ADOPT: lets the script finish on a full server.
+redis.call('HDEL', KEYS[2], '')
 redis.call('HSET', KEYS[2], 'promised', ARGV[2])
 return { ARGV[#ARGV], { member[4] or '', member[5] or '', member[6] or '', 'accepted' } }
