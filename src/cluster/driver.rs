@@ -13,7 +13,6 @@ use crate::clock;
 use crate::cluster::fan_out::{STEP_TIMEOUT, send_all};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::error::Error;
 use crate::node::ReplyTo;
 use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::seal::same_lineage;
@@ -100,16 +99,6 @@ pub(crate) async fn step(
         stepped.next = Some(transition.next(clock::now(), fresh_nonce)?);
     }
     Ok(stepped)
-}
-
-/// Returns true if `transition` has a request for a node other than the one that made a bootstrap fail
-/// with `error`.
-pub(crate) fn has_requests_despite(transition: &Transition, error: &Error) -> bool {
-    let Ok(Action::Send(requests)) = transition.next(clock::now(), fresh_nonce) else {
-        return false;
-    };
-    let has_refused = |name: &str| matches!(error, Error::InitRefused(it) if *it.node == *name);
-    requests.iter().any(|(name, _)| !has_refused(name))
 }
 
 /// Logs the requests that members of `view` are about to receive.

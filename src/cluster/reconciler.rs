@@ -103,8 +103,6 @@ struct Reconciler {
     proposal_timer: ProposalTimer,
     /// The running bootstrap, if any, after half or more of the members lost their data.
     bootstrap: RestartTask,
-    /// Whether a bootstrap has just failed, and may have left empty members without a quarantine.
-    has_skipped_members: bool,
     /// The nodes whose readmission wait has already been logged.
     announced: Vec<String>,
 }
@@ -137,7 +135,6 @@ impl Reconciler {
             membership: Arc::downgrade(membership),
             proposal_timer: ProposalTimer::default(),
             bootstrap: RestartTask::default(),
-            has_skipped_members: false,
             announced: Vec::new(),
         }
     }
@@ -161,10 +158,9 @@ impl Reconciler {
             drop(view_nodes);
             let is_wanted = tokio::select! {
                 Some(started) = self.bootstrap.join() => {
-                    self.has_skipped_members = started
-                        .as_ref()
-                        .is_err_and(|error| driver::has_requests_despite(&transition, error));
-                    if !self.on_bootstrap_end(started) && !self.has_skipped_members {
+                    if !self.on_bootstrap_end(started)
+                        && !self.bootstrap.has_skipped_members(&transition)
+                    {
                         // Ignore the reconnects that the failed bootstrap caused, which would
                         // otherwise trigger another check immediately.
                         polled_at = clock::now();
@@ -341,9 +337,12 @@ impl Reconciler {
         //
         // T5: quarantine the members that a failed bootstrap has skipped, or a process with a
         // partial node list could create a second cluster there.
-        let has_skipped_members = std::mem::take(&mut self.has_skipped_members);
-        if self.assess_recovery(view_nodes, &snapshot, &context) && !has_skipped_members {
-            return Ok(self.await_quick_bootstrap(&view_nodes.view).await);
+        if self.assess_recovery(view_nodes, &snapshot, &context)
+            && !self.bootstrap.has_skipped_members(transition)
+        {
+            return Ok(self
+                .await_quick_bootstrap(&view_nodes.view, transition)
+                .await);
         }
         // T5: no node serves this view, so it may come from an old snapshot. A quarantine would
         // record the view on the server (T2), and other processes would then trust it.
@@ -366,13 +365,14 @@ impl Reconciler {
 
     /// Waits briefly for a bootstrap that has no quarantine wait (A1), so that even a
     /// single-attempt acquire finds the new view. Otherwise returns immediately.
-    async fn await_quick_bootstrap(&mut self, view: &View) -> NextStep {
+    async fn await_quick_bootstrap(&mut self, view: &View, transition: &Transition) -> NextStep {
         let mut next_step = NextStep::default();
         if !waits_after_loss(view) {
             let started = clock::within(Some(clock::now() + STEP_TIMEOUT), self.bootstrap.join());
             let ended = started.await.flatten();
             next_step.made_progress = ended.is_some_and(|it| self.on_bootstrap_end(it));
-            next_step.due = next_step.made_progress.then(clock::now);
+            let is_due = next_step.made_progress || self.bootstrap.has_skipped_members(transition);
+            next_step.due = is_due.then(clock::now);
         }
         next_step
     }

@@ -18,8 +18,10 @@ use crate::cluster::restart::{RestartContext, restart};
 use crate::error::Error;
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::loss_waits::waits_after_loss;
+use crate::proto::membership::transition::{Action, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::time::Instant;
+use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
 
 /// The minimum delay before a failed bootstrap is retried. The retry needs a check, so it happens
@@ -32,6 +34,8 @@ pub(super) struct RestartTask {
     task: JoinSet<Result<Outcome, Error>>,
     /// The earliest time for the next bootstrap, set when one fails.
     retry_at: Instant,
+    /// The error of the last bootstrap, until the next one starts.
+    failure: Option<Error>,
     /// Written by the task.
     wait_deadline: Arc<Mutex<Option<Instant>>>,
 }
@@ -44,6 +48,19 @@ impl RestartTask {
     /// Returns when the bootstrap's wait is expected to end, for error reports.
     pub(super) fn wait_deadline(&self) -> Option<Instant> {
         *self.wait_deadline.lock()
+    }
+
+    /// Returns true if the last bootstrap has failed, and `transition` has a request for a member other
+    /// than the one that refused it.
+    pub(super) fn has_skipped_members(&self, transition: &Transition) -> bool {
+        let Some(error) = &self.failure else {
+            return false;
+        };
+        let Ok(Action::Send(requests)) = transition.next(clock::now(), fresh_nonce) else {
+            return false;
+        };
+        let has_refused = |name: &str| matches!(error, Error::InitRefused(it) if *it.node == *name);
+        requests.iter().any(|(name, _)| !has_refused(name))
     }
 
     /// Spawns a bootstrap, unless one is running or has just failed.
@@ -60,6 +77,7 @@ impl RestartTask {
         if self.is_running() || clock::now() < self.retry_at {
             return;
         }
+        self.failure = None;
         events::majority_lost(view_nodes.view.id());
         let wait_deadline = Arc::clone(&self.wait_deadline);
         let listener = Listener::new(move |progress| {
@@ -89,6 +107,7 @@ impl RestartTask {
         };
         events::first_start_failed(&error);
         self.retry_at = clock::now() + RETRY_DELAY;
+        self.failure = Some(error.clone());
         Some(Err(error))
     }
 }

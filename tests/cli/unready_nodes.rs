@@ -5,7 +5,7 @@ use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisServer, least_user};
 
 use crate::lowered_epochs::record;
-use crate::membership::JOINT;
+use crate::membership::{JOINT, SHORT};
 use crate::old_plans::assert_refused;
 use crate::refusing::{self, require_replicas};
 use crate::snapshots::{change, succeed};
@@ -81,16 +81,24 @@ fn a_full_survivor_does_not_block_a_bootstrap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_router_quarantines_an_empty_member_although_the_survivor_refuses_the_bootstrap() {
-    let testbed = Testbed::short(2, 2, 1);
+    for on_data_loss in ["wait", "continue"] {
+        assert_empty_member_is_quarantined(on_data_loss).await;
+    }
+}
+
+async fn assert_empty_member_is_quarantined(on_data_loss: &str) {
+    let settings = format!("{SHORT}\non_data_loss = \"{on_data_loss}\"");
+    let testbed = Testbed::with_times(2, 2, 1, &settings);
     testbed.remove_init_now();
     let _router = Router::connect(Config::load(testbed.file()).unwrap())
         .await
         .unwrap();
     require_replicas(&testbed.servers[0], "1");
     testbed.servers[1].flush();
-    until("b knows the size of its cluster", || {
-        record(&testbed.servers[1]).is_some_and(|it| it.requirements.members == 2)
-    });
+    until(
+        &format!("b knows its cluster's size ({on_data_loss})"),
+        || record(&testbed.servers[1]).is_some_and(|it| it.requirements.members == 2),
+    );
     require_replicas(&testbed.servers[0], "0");
     succeed(&testbed, "ringlock exec k --wait 20s -- true");
 }
