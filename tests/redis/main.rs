@@ -13,6 +13,7 @@ mod addresses;
 mod clients;
 mod clocks;
 mod credentials;
+mod denied_commands;
 mod differential;
 mod encodings;
 mod evictions;

@@ -16,9 +16,15 @@ if tonumber(member[3] or -1) < tonumber(ARGV[1]) then
   -- Deletes nothing. A full server lets a script finish once it has run a write command, and it
   -- needs the view to keep extending its leases.
   redis.call('HDEL', KEYS[2], '')
+  -- These change nothing either. Redis does not undo a script, so an ACL must stop it here or not
+  -- at all.
+  redis.call('HSET', KEYS[2], 'nonce', member[1])
+  redis.call('SET', KEYS[2], '', 'NX')
   -- `epoch` is there from ADOPT to QUARANTINE.
-  if member[4] and not member[3] then
-    local time = redis.call('TIME')
+  local time = member[4] and not member[3] and redis.call('TIME')
+  -- Counters start afresh: the epoch leads the fence.
+  redis.call('DEL', KEYS[3])
+  if time then
     local now = time[1] * 1000 + math.floor(time[2] / 1000)
     redis.call('HSET', KEYS[2], 'admitted', string.format('%.0f', now))
   end
@@ -26,8 +32,6 @@ if tonumber(member[3] or -1) < tonumber(ARGV[1]) then
   -- Leaves a trace in the command statistics that outlasts the deletion of all keys (T8).
   redis.pcall('HINCRBY', KEYS[2], 'epoch', 0)
   redis.call('HDEL', KEYS[2], 'since', 'promised', 'ballot', 'next', 'next_doc')
-  -- Counters start afresh: the epoch leads the fence.
-  redis.call('DEL', KEYS[3])
   redis.call('SET', KEYS[1], ARGV[2])
 end
 return { ARGV[#ARGV], 1 }

@@ -81,22 +81,35 @@ function ask.write(key, holder, token, ttl, slot, floor, count, life)
   return count
 end
 
+-- Turns the exclusive holder into a reader, never for a shorter time. Redis does not undo a script,
+-- so the lock is put back if the ACL denies a command for readers.
+local function downgrade(key, token, ttl)
+  ttl = math.max(redis.call('PTTL', key), ttl)
+  local till = now() + ttl
+  redis.call('DEL', key)
+  local is_added, failure = pcall(add, key, token, till)
+  if not is_added then
+    redis.call('SET', key, token, 'PX', ttl)
+    error(failure)
+  end
+end
+
 local function extend(key, holder, token, ttl, slot, floor, heals)
   local reply = 'kept'
   if holder == token then
-    -- It goes on as a reader, and never for a shorter time.
-    ttl = math.max(redis.call('PTTL', key), ttl)
-    redis.call('DEL', key)
+    downgrade(key, token, ttl)
   elseif holder then
     return { 'lost', redis.call('PTTL', key), holder }
-  elseif not redis.call('ZSCORE', key, token) then
-    if not heals then return { 'lost' } end
-    reply = 'made'
-  else
+  elseif redis.call('ZSCORE', key, token) then
     -- Removes nothing. A full server refuses ZADD as a script's first write.
     redis.call('ZREM', key, '')
+    add(key, token, now() + ttl)
+  elseif heals then
+    reply = 'made'
+    add(key, token, now() + ttl)
+  else
+    return { 'lost' }
   end
-  add(key, token, now() + ttl)
   local count = counter(slot)
   if floor > count then count = count_to(slot, floor) end
   return { reply, count }

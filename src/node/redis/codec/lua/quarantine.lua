@@ -28,6 +28,11 @@ local is_retired = doc and member[3] and not string.find(doc, '"' .. nonce .. '"
 if #ARGV == 8 and (not doc or is_retired or tonumber(ARGV[6]) > (tonumber(doc_epoch) or 0)) then
   doc, doc_epoch = ARGV[7], ARGV[6]
 end
+if member[1] then
+  -- As in ADOPT: these change nothing, and stop a user who could not write the new state.
+  redis.call('HDEL', KEYS[2], '')
+  redis.call('HSET', KEYS[2], 'nonce', nonce)
+end
 redis.call('DEL', KEYS[1], KEYS[2], KEYS[3])
 redis.call('HSET', KEYS[2], 'nonce', ARGV[3], 'inc', ARGV[4], 'since', since)
 if ARGV[5] ~= '' then redis.call('HSET', KEYS[2], 'evicted', ARGV[5]) end
