@@ -58,6 +58,22 @@ pub(crate) struct BootstrapCaller<'a> {
     pub(crate) is_waiting: bool,
 }
 
+/// A poll in which a server failed.
+struct FailedPoll {
+    outcome: Outcome,
+    /// Whether another server replied that it has no state.
+    has_empty_server: bool,
+}
+
+impl FailedPoll {
+    /// Returns true if the bootstrap must end without waiting for the failed server.
+    fn ends_wait(&self, caller: &BootstrapCaller<'_>) -> bool {
+        // T5: a router's reconciler can quarantine the empty server without the failed one.
+        self.has_empty_server && !caller.is_waiting
+            || matches!(&self.outcome, Outcome::Refused(cause) if cause.is_evicting())
+    }
+}
+
 /// Bootstraps the cluster of `goal` on `servers`, whose `statuses` led to that goal.
 ///
 /// Cancel safe: any process may continue at any point.
@@ -150,14 +166,12 @@ async fn take_steps(
             let wake_at = next_poll(bootstrap, caller, now);
             failovers.sleep_until(bootstrap, wake_at.min(until)).await;
         }
-        match observe(bootstrap, servers).await {
-            Ok(()) => {}
-            Err(Outcome::Refused(cause)) if cause.is_evicting() => {
-                return Ok(Outcome::Refused(cause));
-            }
+        if let Err(failed) = observe(bootstrap, servers).await {
             // A server that does not answer now may answer before the wait is over.
-            Err(_) if wait_until.is_some_and(|until| clock::now() < until) => {}
-            Err(outcome) => return Ok(outcome),
+            let has_time = wait_until.is_some_and(|until| clock::now() < until);
+            if !has_time || failed.ends_wait(caller) {
+                return Ok(failed.outcome);
+            }
         }
     }
 }
@@ -204,7 +218,7 @@ fn next_poll(bootstrap: &Bootstrap, caller: &BootstrapCaller<'_>, now: Instant) 
 }
 
 /// Asks every server, and passes the answers to `bootstrap`.
-async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<(), Outcome> {
+async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<(), FailedPoll> {
     let asked_at = clock::now();
     let mut histories = vec![None; servers.len()];
     if bootstrap.needs_history() {
@@ -228,17 +242,20 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
                 Ok(_) => NodeError::new(NodeErrorKind::Protocol, "no answer to PAST"),
                 Err(error) => error,
             };
-            return Err(Outcome::Refused(NodeCause::failed(
-                &servers[index].name,
-                error,
-            )));
+            return Err(FailedPoll {
+                outcome: Outcome::Refused(NodeCause::failed(&servers[index].name, error)),
+                has_empty_server: false,
+            });
         }
     }
     let snapshot = ClusterSnapshot::poll_all(servers).await;
     let evicting = snapshot.silent().iter().find(|cause| cause.is_evicting());
-    let incomplete = evicting
-        .cloned()
-        .map_or(Outcome::Interrupted, Outcome::Refused);
+    let incomplete = FailedPoll {
+        outcome: evicting
+            .cloned()
+            .map_or(Outcome::Interrupted, Outcome::Refused),
+        has_empty_server: snapshot.answers().any(|(_, it)| it.nonce.is_none()),
+    };
     let reports = reports(servers, snapshot.complete().ok_or(incomplete)?, histories);
     bootstrap.observe(asked_at, clock::now(), clock::wall(), reports);
     Ok(())
