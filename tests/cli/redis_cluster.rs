@@ -4,6 +4,7 @@ use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisCluster, RedisServer};
 
 use crate::refusing;
+use crate::snapshots::succeed;
 use crate::testbed::{Testbed, until};
 
 #[test]
@@ -139,7 +140,10 @@ fn a_proposal_uses_the_configuration() {
         redis::cmd(words[0]).arg(&words[1..]).exec(client).unwrap();
     };
     run(&mut client, "CLUSTER ADDSLOTSRANGE 0 16383");
-    run(&mut client, "ACL SETUSER shop on >pw ~{*}shop!* +@all");
+    run(
+        &mut client,
+        "ACL SETUSER shop on >pw ~{*}shop!* ~{*}ringlock:* +@all",
+    );
     until("the slots are served", || {
         redis::cmd("GET").arg("k").exec(&mut client).is_ok()
     });
@@ -149,6 +153,41 @@ fn a_proposal_uses_the_configuration() {
         std::fs::write(testbed.file(), settings).unwrap();
         let run = testbed.run(&["init", "--cluster", &url]);
         assert_eq!(run.code, code, "{settings}: {run:?}");
+    }
+    let run = testbed.run(&["init", "--cluster", &url]);
+    assert!(run.stderr.contains("append these nodes to"), "{run:?}");
+    succeed(
+        &testbed,
+        &format!(
+            "export REDIS_PASSWORD=pw; ringlock init --cluster {url} >> '{}' && ringlock init --now",
+            testbed.file().display()
+        ),
+    );
+    succeed(
+        &testbed,
+        &format!("REDIS_PASSWORD=pw ringlock init --cluster {url} 2>&1 | grep 'a second cluster'"),
+    );
+}
+
+#[test]
+fn a_proposal_needs_a_redis_cluster_url_without_a_tag() {
+    let (_server, port) = RedisServer::start_on_tcp(&[]);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
+    for (url, code, cause) in [
+        (format!("redis://127.0.0.1:{port}"), 2, "without a tag"),
+        (
+            format!("redis+cluster://127.0.0.1:{port}?tag=x"),
+            2,
+            "without a tag",
+        ),
+        (
+            format!("redis+cluster://127.0.0.1:{port}"),
+            3,
+            "cluster mode",
+        ),
+    ] {
+        let run = testbed.run(&["init", "--cluster", &url]);
+        assert!(run.code == code && run.stderr.contains(cause), "{run:?}");
     }
 }
 

@@ -5,7 +5,8 @@ use std::fmt;
 use std::process::ExitCode;
 
 use ringlock::node::redis::inspect::{Facts, Server};
-use ringlock::{Config, NodeConfig, NodeError};
+use ringlock::proto::membership::identity::names_redis_cluster;
+use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind};
 use serde::Serialize;
 
 use crate::commands::doctor::checks::partial_coverage;
@@ -45,6 +46,11 @@ pub(super) async fn run(
     config: &Config,
     output: Output,
 ) -> Result<ExitCode, Failure> {
+    // A URL without a scheme may be an environment variable.
+    if url.contains("://") && !names_redis_cluster(url) || url.contains("?tag=") {
+        let message = "--cluster needs the URL of a Redis Cluster without a tag";
+        return Err(Failure::new(Exit::Usage, message).next("write redis+cluster://host:port"));
+    }
     let tags: Vec<String> = (1..=TAGS).map(|number| format!("n{number}")).collect();
     let url_of = |url: &str, tag: &String| format!("{url}?tag={tag}");
     let server = |tag| {
@@ -55,11 +61,18 @@ pub(super) async fn run(
     let servers = tags.iter().map(server).collect::<Result<Vec<_>, _>>()?;
     let seen = async {
         let mut inspector = servers[0].open().await?;
+        let facts = inspector.facts().await?;
+        if facts.mode() == Some("standalone") {
+            return Err(NodeError::new(
+                NodeErrorKind::Unsuitable,
+                "the server does not run in cluster mode",
+            ));
+        }
         let primaries = inspector.primaries(&servers).await?;
         let mut seeds = primaries.clone();
         // After a failover of the only primary, no other primary could redirect a new process.
         if primaries.iter().all(|it| *it == primaries[0]) {
-            seeds.extend(replicas(&inspector.facts().await?));
+            seeds.extend(replicas(&facts));
         }
         // Servers usually share their settings, so one is checked here; `doctor` checks each.
         Ok::<_, NodeError>((primaries, seeds, partial_coverage(&mut inspector).await))
@@ -97,9 +110,18 @@ pub(super) async fn run(
                 "the password is not printed: set the environment variable {PASSWORD} for each router"
             ));
         }
-        output.note("nothing was changed: save this as ringlock.toml, and run `ringlock init`");
+        output.note(&format!("nothing was changed: {}", advice(config)));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Says what to do with the proposal, which has none of the settings in `config`.
+fn advice(config: &Config) -> &'static str {
+    if config.nodes.is_empty() {
+        "append these nodes to the configuration file, or save them as ringlock.toml if there is none, and run `ringlock init` with that file"
+    } else {
+        "the configuration already has nodes; if their cluster is in use, add new ones with `ringlock plan add`, because a file with other nodes or settings can create a second cluster"
+    }
 }
 
 /// Replaces the URL's password with a variable, because others may read the saved proposal. Also
