@@ -103,6 +103,51 @@ async fn assert_empty_member_is_quarantined(on_data_loss: &str) {
     succeed(&testbed, "ringlock exec k --wait 20s -- true");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bootstrapping_router_quarantines_an_empty_member_while_another_is_down() {
+    let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"10m\"\nview_lease = \"300ms\"");
+    testbed.remove_init_now();
+    let _router = Router::connect(Config::load(testbed.file()).unwrap())
+        .await
+        .unwrap();
+    testbed.servers[..2].iter().for_each(RedisServer::flush);
+    until("the bootstrap has begun", || {
+        testbed.servers.iter().all(|it| record(it).is_some())
+    });
+    testbed.servers[0].kill();
+    testbed.servers[1].flush();
+    until("b is quarantined again", || {
+        record(&testbed.servers[1]).is_some()
+    });
+}
+
+#[test]
+fn init_reports_the_nodes_that_refuse_its_view() {
+    let testbed = Testbed::from_servers((0..3).map(|_| RedisServer::start()).collect(), 1);
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    for server in &testbed.servers[..2] {
+        server.set_user("default", &["-hdel"]);
+    }
+    for _ in 0..2 {
+        let run = testbed.run(&["init", "--now"]);
+        assert_eq!(run.code, 3, "{run:?}");
+    }
+    let status = testbed.run(&["status"]);
+    assert!(status.stdout.contains("has not adopted"), "{status:?}");
+
+    testbed.servers[0].set_user("default", &["+hdel"]);
+    let run = testbed.run(&["init"]);
+    assert!(
+        run.code == 0 && run.stderr.contains("has not been adopted by b,"),
+        "{run:?}"
+    );
+
+    testbed.servers[1].set_user("default", &["+hdel"]);
+    let run = testbed.run(&["init"]);
+    assert!(run.code == 0 && !run.stderr.contains("adopted"), "{run:?}");
+    succeed(&testbed, "ringlock status");
+}
+
 #[test]
 fn a_quarantined_member_is_readmitted_before_keys_depend_on_it() {
     for (replicas, planned) in [(1, ["remove", "c"]), (3, ["replicas", "1"])] {

@@ -2,6 +2,7 @@
 
 mod access;
 pub(crate) mod addresses;
+pub(crate) mod adoption;
 mod advice;
 mod clock_epoch;
 mod conflict;

@@ -12,6 +12,7 @@ use ringlock::proto::node::message::NodeState;
 use ringlock::{NodeError, NodeErrorKind, ViewId};
 use serde::Serialize;
 
+use super::adoption::awaits_view;
 use super::conflict::{is_split, view_of_other_cluster};
 use super::{ClusterSnapshot, Inspection, Node, ServerReport};
 use crate::output::{HOW_TO_EMPTY, printable, span};
@@ -244,6 +245,10 @@ fn state(
             ),
         ),
         NodeState::Quarantined if seen.is_sealed() => (State::Sealed, sealed(name, left)),
+        NodeState::Quarantined if awaits_view(snapshot, name) => (
+            State::Quarantined,
+            "it has not adopted the view that admits it; the next router that connects sends that view, and `ringlock doctor` shows why a server refuses it".into(),
+        ),
         // Repeating the force would restart the wait.
         NodeState::Quarantined if snapshot.is_forcing() => (
             State::Quarantined,

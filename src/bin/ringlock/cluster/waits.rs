@@ -9,6 +9,7 @@ use ringlock::proto::membership::seal::has_all_entries;
 use ringlock::proto::membership::settling::time_to_settle;
 use ringlock::proto::time::with_drift_margin;
 
+use super::adoption::awaits_view;
 use super::{ClusterSnapshot, Inspection, ServerReport};
 
 /// The mean delay before a router proposes a readmission.
@@ -40,6 +41,9 @@ impl ClusterSnapshot<'_> {
         let Some(age) = seen.quarantined_for else {
             return self.settles_in(seen);
         };
+        if awaits_view(self, &report.name) {
+            return None;
+        }
         let Some(view) = self.view.as_ref().filter(|view| self.can_vote(view)) else {
             return self.bootstrap_ends_in();
         };

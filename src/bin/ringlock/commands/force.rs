@@ -122,6 +122,7 @@ pub(crate) async fn run(
         for warning in snapshot.unrecorded_moves() {
             output.note(&warning);
         }
+        init::check_adoption(&snapshot, output)?;
     }
     output.note(IF_RESTORED);
     Ok(code)

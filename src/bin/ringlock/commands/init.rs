@@ -13,6 +13,7 @@ use ringlock::{Config, ConnectProgress, Init, Router, RouterBuilder};
 use serde::Serialize;
 
 use crate::cluster::addresses::has_intact_majority;
+use crate::cluster::adoption::{adoption_problem, has_serving_majority};
 use crate::cluster::{Cluster, ClusterSnapshot, key_prefix};
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::{RESUME_ADVICE, connect_fail_fast, refuse_memory, warn_if_outdated};
@@ -32,9 +33,10 @@ pub(crate) struct Options {
     #[arg(long)]
     now: bool,
 
-    /// Instead of initializing, print a configuration whose nodes are hash tags of this Redis
+    /// Instead of initializing, print [[node]] entries that are hash tags of this Redis
     /// Cluster, spread over its primaries: redis+cluster://[user:password@]host[:port],…
-    /// Certificates and names are taken from the current configuration, if there is one.
+    /// The command connects with the configuration's certificates and namespace, but prints only
+    /// the nodes: append them to that file.
     #[arg(long, value_name = "URL", conflicts_with = "now")]
     cluster: Option<String>,
 
@@ -88,25 +90,46 @@ pub(crate) async fn run(
     let cluster = Cluster::new(&config)?;
     let before = cluster.snapshot().await?;
     before.check_allowed()?;
-    if let Some(served) = served(&config, &before)? {
+    if let Some(served) = served(&config, &before)?
+        && adoption_problem(&before).is_none()
+    {
         given.router.init = Init::Wait;
         warn_if_outdated(given, output).await;
         return report_unchanged(&served, output);
     }
     config.router.init = if options.now { Init::Now } else { Init::Wait };
-    let view = connect(config.clone(), output).await?.view();
+    let router = connect(config.clone(), output).await?;
+    let view = router.view();
     // Another process may have finished the bootstrap with its own settings.
     check_key_prefix(&config, &view)?;
+    let after = cluster.snapshot_after_adoption().await?;
+    check_adoption(&after, output)?;
     if before.view.is_none_or(|before| before.id() != view.id()) {
         return report_initialized(&view, output);
     }
     // A router also connects to a cluster that it cannot bootstrap yet.
-    if working_view(&cluster.snapshot().await?).is_none() {
+    if working_view(&after).is_none() {
         let message = "the cluster was not bootstrapped: too few nodes serve its view, and some cannot be used at their addresses in that view";
         return Err(Failure::new(Exit::Failed, message)
             .next("bring back the nodes that `ringlock status` names, then repeat the command"));
     }
     report_unchanged(&InitReport::from_view(&view), output)
+}
+
+/// Warns of members that have not adopted the view, or fails if no majority serves without them.
+pub(crate) fn check_adoption(
+    snapshot: &ClusterSnapshot<'_>,
+    output: Output,
+) -> Result<(), Failure> {
+    const NEXT: &str = "correct what `ringlock doctor` reports, then run `ringlock readmit --wait`";
+    let Some(problem) = adoption_problem(snapshot) else {
+        return Ok(());
+    };
+    if !has_serving_majority(snapshot) {
+        return Err(Failure::new(Exit::Failed, problem).next(NEXT));
+    }
+    output.note(&format!("warning: {problem}\n  next: {NEXT}"));
+    Ok(())
 }
 
 fn report_unchanged(served: &InitReport, output: Output) -> Result<ExitCode, Failure> {
