@@ -150,9 +150,9 @@ async fn take_steps(
             }
             Step::Adopt(view) => {
                 if let Some(name) = bootstrap.adopts_first()
-                    && !adopts(&view, name, servers).await
+                    && let Err(outcome) = send_view(&view, name, servers).await
                 {
-                    return Ok(Outcome::Interrupted);
+                    return Ok(outcome);
                 }
                 return distribute(*view, servers, bootstrap).await;
             }
@@ -302,14 +302,20 @@ async fn ask_joining(
     Ok(Ok(latest))
 }
 
-/// Sends the new view to the node `name`. Returns true if the node adopted it.
-async fn adopts(view: &View, name: &str, servers: &[NodeHandle]) -> bool {
+/// Sends the new view to the node `name`. Fails unless the node adopts it.
+async fn send_view(view: &View, name: &str, servers: &[NodeHandle]) -> Result<(), Outcome> {
     let server = servers.iter().find(|server| *server.name == *name);
     let Some((server, node)) = server.zip(view.index_of(name)) else {
-        return false;
+        return Err(Outcome::Interrupted);
     };
     let deadline = clock::now() + STEP_TIMEOUT;
-    node::call(&*server.node, adopt(view, node), deadline).await == Ok(Reply::Done)
+    match node::call(&*server.node, adopt(view, node), deadline).await {
+        Ok(Reply::Done) => Ok(()),
+        Err(error) if error.kind().is_refusal() => {
+            Err(Outcome::Refused(NodeCause::failed(&server.name, error)))
+        }
+        _ => Err(Outcome::Interrupted),
+    }
 }
 
 /// Sends the new view to its members.

@@ -71,7 +71,10 @@ pub(crate) async fn establish(
             // C15: each eviction restarts the wait, so this call would never return.
             Round::Refused(cause) if cause.is_evicting() => return Err(Error::Node(cause)),
             Round::Refused(cause) if is_permanent(&cause) => return Err(Error::InitRefused(cause)),
-            Round::Refused(cause) => Some(Error::InitRefused(cause)),
+            Round::Refused(cause) => {
+                tolerance.on_refusal(options);
+                Some(Error::InitRefused(cause))
+            }
             Round::Conflict(error) if std::mem::replace(&mut tolerance.saw_conflict, true) => {
                 return Err(error);
             }

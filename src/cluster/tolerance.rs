@@ -22,6 +22,8 @@ pub(super) struct Tolerance {
     warn_at: Option<Instant>,
     /// Whether a round has found conflicting views. The second such round fails the connect.
     pub(super) saw_conflict: bool,
+    /// Whether a server has refused a bootstrap.
+    saw_refusal: bool,
 }
 
 impl Tolerance {
@@ -31,6 +33,15 @@ impl Tolerance {
             reported_at: None,
             warn_at: None,
             saw_conflict: false,
+            saw_refusal: false,
+        }
+    }
+
+    /// Records a refusal that may pass. If the bootstrap's wait has used up the time limit before the
+    /// first refusal, the limit starts again.
+    pub(super) fn on_refusal(&mut self, options: &ConnectOptions) {
+        if !std::mem::replace(&mut self.saw_refusal, true) && self.left.is_expired() {
+            self.left = StallAwareTimeout::new(options.connect_timeout);
         }
     }
 

@@ -27,7 +27,7 @@ impl fmt::Display for Obstacle {
             ),
             Self::Behind => f.write_str("does not serve the view yet"),
             Self::Refuses => f.write_str(
-                "answers, but refuses writes: check its disk, memory, replicas and maxclients",
+                "answers, but refuses writes: check its disk, memory, replicas, maxclients and ACL",
             ),
         }
     }
