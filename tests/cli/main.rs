@@ -19,6 +19,7 @@ mod exec;
 mod exec_min_hold;
 mod exec_terminal;
 mod exec_termination;
+mod failed_bootstraps;
 mod failover;
 mod force;
 mod hot;

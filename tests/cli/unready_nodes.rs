@@ -1,19 +1,17 @@
-//! A change or bootstrap involves a server that replies, but cannot take leases.
+//! A change involves a server that replies, but cannot take leases.
 
-use ringlock::{Config, Router};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisServer, least_user};
 
-use crate::lowered_epochs::record;
-use crate::membership::{JOINT, SHORT};
+use crate::membership::JOINT;
 use crate::old_plans::assert_refused;
 use crate::refusing::{self, require_replicas};
 use crate::snapshots::{change, succeed};
-use crate::testbed::{Job, Testbed, until};
+use crate::testbed::{Job, Testbed};
 
 const LONGER: &str = "max_ttl = \"3s\"\nview_lease = \"300ms\"";
 
-fn fill(server: &RedisServer) {
+pub(crate) fn fill(server: &RedisServer) {
     refusing::run(server, &["CONFIG", "SET", "maxmemory", "1"]);
 }
 
@@ -69,83 +67,6 @@ fn the_only_server_is_replaced_under_a_reader_while_it_is_full() {
     );
     let run = job.end(true);
     assert_eq!(run.code, 0, "{run:?}");
-}
-
-#[test]
-fn a_full_survivor_does_not_block_a_bootstrap() {
-    let testbed = Testbed::short(3, 3, 3);
-    fill(&testbed.servers[0]);
-    testbed.servers[1..].iter().for_each(RedisServer::flush);
-    succeed(&testbed, "ringlock exec k --wait 20s -- true");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_router_quarantines_an_empty_member_although_the_survivor_refuses_the_bootstrap() {
-    for on_data_loss in ["wait", "continue"] {
-        assert_empty_member_is_quarantined(on_data_loss).await;
-    }
-}
-
-async fn assert_empty_member_is_quarantined(on_data_loss: &str) {
-    let settings = format!("{SHORT}\non_data_loss = \"{on_data_loss}\"");
-    let testbed = Testbed::with_times(2, 2, 1, &settings);
-    testbed.remove_init_now();
-    let _router = Router::connect(Config::load(testbed.file()).unwrap())
-        .await
-        .unwrap();
-    require_replicas(&testbed.servers[0], "1");
-    testbed.servers[1].flush();
-    until(
-        &format!("b knows its cluster's size ({on_data_loss})"),
-        || record(&testbed.servers[1]).is_some_and(|it| it.requirements.members == 2),
-    );
-    require_replicas(&testbed.servers[0], "0");
-    succeed(&testbed, "ringlock exec k --wait 20s -- true");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_bootstrapping_router_quarantines_an_empty_member_while_another_is_down() {
-    let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"10m\"\nview_lease = \"300ms\"");
-    testbed.remove_init_now();
-    let _router = Router::connect(Config::load(testbed.file()).unwrap())
-        .await
-        .unwrap();
-    testbed.servers[..2].iter().for_each(RedisServer::flush);
-    until("the bootstrap has begun", || {
-        testbed.servers.iter().all(|it| record(it).is_some())
-    });
-    testbed.servers[0].kill();
-    testbed.servers[1].flush();
-    until("b is quarantined again", || {
-        record(&testbed.servers[1]).is_some()
-    });
-}
-
-#[test]
-fn init_reports_the_nodes_that_refuse_its_view() {
-    let testbed = Testbed::from_servers((0..3).map(|_| RedisServer::start()).collect(), 1);
-    testbed.configure(&testbed.urls(), 1, SHORT);
-    for server in &testbed.servers[..2] {
-        server.set_user("default", &["-hdel"]);
-    }
-    for _ in 0..2 {
-        let run = testbed.run(&["init", "--now"]);
-        assert_eq!(run.code, 3, "{run:?}");
-    }
-    let status = testbed.run(&["status"]);
-    assert!(status.stdout.contains("has not adopted"), "{status:?}");
-
-    testbed.servers[0].set_user("default", &["+hdel"]);
-    let run = testbed.run(&["init"]);
-    assert!(
-        run.code == 0 && run.stderr.contains("has not been adopted by b,"),
-        "{run:?}"
-    );
-
-    testbed.servers[1].set_user("default", &["+hdel"]);
-    let run = testbed.run(&["init"]);
-    assert!(run.code == 0 && !run.stderr.contains("adopted"), "{run:?}");
-    succeed(&testbed, "ringlock status");
 }
 
 #[test]

@@ -191,7 +191,11 @@ impl ClusterSnapshot<'_> {
     pub(crate) fn is_forcing(&self) -> bool {
         let mut records = (self.server_reports.iter())
             .filter_map(|it| QuarantineRecord::from_status(self.status(&it.name)?));
-        self.view.is_none() && records.any(|it| it.requirements.is_forced)
+        // A remaining node serves the old view until the force has quarantined it.
+        let is_pending = |epoch| {
+            (self.view.as_ref()).is_none_or(|view| view.id().epoch <= epoch && !self.can_vote(view))
+        };
+        records.any(|it| it.requirements.is_forced && is_pending(it.requirements.epoch))
     }
 
     /// Returns true if enough members are reachable and still have their data to vote on the next

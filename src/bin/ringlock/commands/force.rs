@@ -14,7 +14,13 @@ use crate::commands::init;
 use crate::output::{Exit, Failure, Output, span};
 
 /// Printed after a force that has succeeded.
-const IF_RESTORED: &str = "if the remaining servers were empty or had old data, restart every router, because it may not find the new view; and apply again any change that they missed, instead of copying older settings into the configuration";
+const IF_RESTORED: &str = "if the remaining servers had no stored view or an old one, restart every router, because it may not find the new view; and apply again any change that they missed, instead of copying older settings into the configuration";
+
+/// Printed before a force that finds no view.
+const RECREATING: &str = "no node has a stored view, so the cluster is recreated from the configuration; fencing tokens continue from the current time (see `ringlock raise-fences --help`); running routers do not follow: afterward, update every router's nodes and replicas, and restart it";
+
+/// The advice after a force that has failed midway.
+const REPEAT: &str = "repeat the command: the remaining nodes may grant no locks until it finishes; if it then says that the cluster has no such node, the force has taken effect";
 
 /// Printed before a force that has only URLs (D12).
 const WITHOUT_FILE: &str = "warning: without a configuration file, force relies on the settings of the remaining servers; if they may have missed a change, such as a longer max_ttl, run it with the current file instead";
@@ -122,7 +128,7 @@ pub(crate) async fn run(
         for warning in snapshot.unrecorded_moves() {
             output.note(&warning);
         }
-        init::check_adoption(&snapshot, output)?;
+        init::check_members(&snapshot, output)?;
     }
     output.note(IF_RESTORED);
     Ok(code)
@@ -141,14 +147,10 @@ async fn force(options: &Options, config: Config, output: Output) -> Result<Exit
         ));
     }
     if let Some(left) = options.left_without_view(&config).await? {
-        output.note("no node has a stored view, so the cluster is recreated from the configuration; fencing tokens continue from the current time (see `ringlock raise-fences --help`)");
+        output.note(RECREATING);
         let view = init::connect(left.for_force(), output)
             .await
-            .map_err(|failure| {
-                failure.next(
-                    "repeat the command: the remaining nodes may grant no locks until it finishes",
-                )
-            })?
+            .map_err(|failure| failure.next(REPEAT))?
             .view();
         // Otherwise a router has stored its view on the servers meanwhile.
         if options
@@ -193,8 +195,7 @@ async fn force(options: &Options, config: Config, output: Output) -> Result<Exit
     changed.map_err(|general| match failure {
         Some(failure) => failure,
         // A signal or a failing node has ended the call.
-        None if is_running => general
-            .next("repeat the command: the remaining nodes may grant no locks until it finishes"),
+        None if is_running => general.next(REPEAT),
         None => general,
     })
 }

@@ -95,6 +95,7 @@ pub(crate) async fn run(
     {
         given.router.init = Init::Wait;
         warn_if_outdated(given, output).await;
+        check_members(&before, output)?;
         return report_unchanged(&served, output);
     }
     config.router.init = if options.now { Init::Now } else { Init::Wait };
@@ -103,7 +104,7 @@ pub(crate) async fn run(
     // Another process may have finished the bootstrap with its own settings.
     check_key_prefix(&config, &view)?;
     let after = cluster.snapshot_after_adoption().await?;
-    check_adoption(&after, output)?;
+    check_members(&after, output)?;
     if before.view.is_none_or(|before| before.id() != view.id()) {
         return report_initialized(&view, output);
     }
@@ -116,13 +117,19 @@ pub(crate) async fn run(
     report_unchanged(&InitReport::from_view(&view), output)
 }
 
-/// Warns of members that have not adopted the view, or fails if no majority serves without them.
-pub(crate) fn check_adoption(
-    snapshot: &ClusterSnapshot<'_>,
-    output: Output,
-) -> Result<(), Failure> {
+/// Warns of members that grant no locks. Fails if some have not adopted the view, and no majority
+/// serves without them.
+pub(crate) fn check_members(snapshot: &ClusterSnapshot<'_>, output: Output) -> Result<(), Failure> {
     const NEXT: &str = "correct what `ringlock doctor` reports, then run `ringlock readmit --wait`";
     let Some(problem) = adoption_problem(snapshot) else {
+        for (report, (state, _)) in snapshot.server_reports.iter().zip(snapshot.states()) {
+            if state.is_unavailable() && snapshot.is_member(&report.name) {
+                let (name, state) = (&report.name, state.as_str());
+                output.note(&format!(
+                    "warning: node {name} is {state}: see `ringlock status`"
+                ));
+            }
+        }
         return Ok(());
     };
     if !has_serving_majority(snapshot) {

@@ -79,7 +79,7 @@ pub(super) async fn run(
     };
     let (primaries, seeds, coverage) = seen.await.map_err(|error| {
         Failure::new(Exit::Failed, error.to_string())
-            .next("specify servers of a Redis Cluster whose slots are all served")
+            .next("check the URL and its credentials, and specify servers of a Redis Cluster whose slots are all served")
     })?;
     let (url, has_secret) = without_password(url);
     let url = with_servers(&url, &seeds);

@@ -1,0 +1,172 @@
+//! A bootstrap or `force` meets a server that refuses it, is empty, or is down.
+
+use std::time::Duration;
+
+use ringlock::{Config, Router};
+use ringlock_test_support::{RedisServer, wait_until};
+
+use crate::lowered_epochs::record;
+use crate::membership::SHORT;
+use crate::refusing::require_replicas;
+use crate::snapshots::succeed;
+use crate::testbed::{Testbed, until};
+use crate::unready_nodes::fill;
+
+#[test]
+fn a_full_survivor_does_not_block_a_bootstrap() {
+    let testbed = Testbed::short(3, 3, 3);
+    fill(&testbed.servers[0]);
+    testbed.servers[1..].iter().for_each(RedisServer::flush);
+    succeed(&testbed, "ringlock exec k --wait 20s -- true");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_router_quarantines_an_empty_member_although_the_survivor_refuses_the_bootstrap() {
+    for on_data_loss in ["wait", "continue"] {
+        assert_empty_member_is_quarantined(on_data_loss).await;
+    }
+}
+
+async fn assert_empty_member_is_quarantined(on_data_loss: &str) {
+    let settings = format!("{SHORT}\non_data_loss = \"{on_data_loss}\"");
+    let testbed = Testbed::with_times(2, 2, 1, &settings);
+    testbed.remove_init_now();
+    let _router = Router::connect(Config::load(testbed.file()).unwrap())
+        .await
+        .unwrap();
+    require_replicas(&testbed.servers[0], "1");
+    testbed.servers[1].flush();
+    until(
+        &format!("b knows its cluster's size ({on_data_loss})"),
+        || record(&testbed.servers[1]).is_some_and(|it| it.requirements.members == 2),
+    );
+    require_replicas(&testbed.servers[0], "0");
+    succeed(&testbed, "ringlock exec k --wait 20s -- true");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bootstrapping_router_quarantines_an_empty_member_while_another_is_down() {
+    let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"10m\"\nview_lease = \"300ms\"");
+    testbed.remove_init_now();
+    let _router = Router::connect(Config::load(testbed.file()).unwrap())
+        .await
+        .unwrap();
+    testbed.servers[..2].iter().for_each(RedisServer::flush);
+    until("the bootstrap has begun", || {
+        testbed.servers.iter().all(|it| record(it).is_some())
+    });
+    testbed.servers[0].kill();
+    testbed.servers[1].flush();
+    until("b is quarantined again", || {
+        record(&testbed.servers[1]).is_some()
+    });
+}
+
+#[test]
+fn init_reports_the_nodes_that_refuse_its_view() {
+    let testbed = Testbed::from_servers((0..3).map(|_| RedisServer::start()).collect(), 1);
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    for server in &testbed.servers[..2] {
+        server.set_user("default", &["-hdel"]);
+    }
+    for _ in 0..2 {
+        let run = testbed.run(&["init", "--now"]);
+        assert_eq!(run.code, 3, "{run:?}");
+    }
+    let status = testbed.run(&["status"]);
+    assert!(status.stdout.contains("has not adopted"), "{status:?}");
+
+    testbed.servers[0].set_user("default", &["+hdel"]);
+    let run = testbed.run(&["init"]);
+    assert!(
+        run.code == 0 && run.stderr.contains("has not been adopted by b,"),
+        "{run:?}"
+    );
+
+    testbed.servers[1].set_user("default", &["+hdel"]);
+    let run = testbed.run(&["init"]);
+    assert!(run.code == 0 && !run.stderr.contains("adopted"), "{run:?}");
+    succeed(&testbed, "ringlock status");
+}
+
+#[test]
+fn a_bootstrap_fails_if_the_survivor_refuses_the_view() {
+    let testbed = Testbed::short(3, 3, 1);
+    testbed.servers[0].set_user("default", &["-set"]);
+    testbed.servers[1..].iter().for_each(RedisServer::flush);
+    succeed(
+        &testbed,
+        "timeout 30 ringlock init 2>&1 | grep 'node a refuses it.*ACL'",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connect_outlasts_a_brief_refusal_after_a_long_wait() {
+    let settings = "max_ttl = \"4s\"\nview_lease = \"300ms\"";
+    let testbed = Testbed::with_times(3, 3, 1, settings);
+    testbed.servers[1..].iter().for_each(RedisServer::flush);
+    let mut config = Config::load(testbed.file()).unwrap();
+    config.router.connect_timeout = Duration::from_secs(3);
+    let connect = tokio::spawn(Router::connect(config));
+    until("the bootstrap has begun", || {
+        testbed.servers.iter().all(|it| record(it).is_some())
+    });
+    require_replicas(&testbed.servers[0], "1");
+    let mut client = testbed.servers[0].client();
+    wait_until(Duration::from_secs(20), "a has refused the view", || {
+        let errors: String = redis::cmd("INFO")
+            .arg("errorstats")
+            .query(&mut client)
+            .unwrap();
+        errors.contains("NOREPLICAS")
+    });
+    require_replicas(&testbed.servers[0], "0");
+    connect.await.unwrap().unwrap();
+}
+
+#[test]
+fn a_force_that_a_node_blocks_is_reported_as_unfinished() {
+    let mut testbed = Testbed::short(4, 4, 1);
+    testbed.servers[2..].iter_mut().for_each(RedisServer::kill);
+    let force = "ringlock force --abandon c --abandon d --i-promise-they-never-return";
+    require_replicas(&testbed.servers[1], "1");
+    succeed(
+        &testbed,
+        &format!("{force} 2>&1 | grep 'b answers, but refuses'"),
+    );
+    succeed(
+        &testbed,
+        "ringlock status | grep 'keep the abandoned nodes down'",
+    );
+
+    require_replicas(&testbed.servers[1], "0");
+    testbed.servers[1].flush();
+    testbed.servers[0].set_user("default", &["-set"]);
+    succeed(
+        &testbed,
+        &format!("{force} 2>&1 | grep 'a answers, but refuses.*ACL'"),
+    );
+}
+
+#[test]
+fn a_force_that_recreates_the_cluster_asks_for_a_restart_of_the_routers() {
+    let mut testbed = Testbed::short(2, 2, 1);
+    testbed.servers[0].flush();
+    testbed.servers[1].kill();
+    let run = testbed.run(&["force", "--abandon", "b", "--i-promise-they-never-return"]);
+    assert!(
+        run.code == 0 && run.stderr.contains("running routers do not follow"),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn init_warns_of_a_member_that_is_down() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    testbed.servers[2].kill();
+    let run = testbed.run(&["init"]);
+    assert!(
+        run.code == 0 && run.stderr.contains("node c is unreachable"),
+        "{run:?}"
+    );
+}
