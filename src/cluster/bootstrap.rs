@@ -44,8 +44,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum Outcome {
     /// The servers were sent this view, and enough of them have adopted it.
     Started(Box<View>),
-    /// The cluster has changed, or servers stopped answering: check the cluster again.
+    /// The cluster has changed: check it again.
     Interrupted,
+    /// A server has stopped answering: check the cluster again.
+    Unanswered(NodeCause),
     /// A server refuses a request.
     Refused(NodeCause),
 }
@@ -61,15 +63,15 @@ pub(crate) struct BootstrapCaller<'a> {
 /// A poll in which a server failed.
 struct FailedPoll {
     outcome: Outcome,
-    /// Whether another server replied that it has no state.
-    has_empty_server: bool,
+    /// Whether another server has changed, for example by losing its data.
+    has_changed_server: bool,
 }
 
 impl FailedPoll {
     /// Returns true if the bootstrap must end without waiting for the failed server.
     fn ends_wait(&self, caller: &BootstrapCaller<'_>) -> bool {
-        // T5: a router's reconciler can quarantine the empty server without the failed one.
-        self.has_empty_server && !caller.is_waiting
+        // T5: a router's reconciler can quarantine the changed server without the failed one.
+        self.has_changed_server && !caller.is_waiting
             || matches!(&self.outcome, Outcome::Refused(cause) if cause.is_evicting())
     }
 }
@@ -244,19 +246,24 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
             };
             return Err(FailedPoll {
                 outcome: Outcome::Refused(NodeCause::failed(&servers[index].name, error)),
-                has_empty_server: false,
+                has_changed_server: false,
             });
         }
     }
     let snapshot = ClusterSnapshot::poll_all(servers).await;
     let evicting = snapshot.silent().iter().find(|cause| cause.is_evicting());
-    let incomplete = FailedPoll {
-        outcome: evicting
-            .cloned()
-            .map_or(Outcome::Interrupted, Outcome::Refused),
-        has_empty_server: snapshot.answers().any(|(_, it)| it.nonce.is_none()),
+    let Some(statuses) = snapshot.complete() else {
+        let outcome = match (evicting, snapshot.silent().first()) {
+            (Some(cause), _) => Outcome::Refused(cause.clone()),
+            (None, Some(cause)) => Outcome::Unanswered(cause.clone()),
+            (None, None) => Outcome::Interrupted,
+        };
+        return Err(FailedPoll {
+            outcome,
+            has_changed_server: bootstrap.has_changed(&snapshot.statuses),
+        });
     };
-    let reports = reports(servers, snapshot.complete().ok_or(incomplete)?, histories);
+    let reports = reports(servers, statuses, histories);
     bootstrap.observe(asked_at, clock::now(), clock::wall(), reports);
     Ok(())
 }
@@ -314,7 +321,8 @@ async fn send_view(view: &View, name: &str, servers: &[NodeHandle]) -> Result<()
         Err(error) if error.kind().is_refusal() => {
             Err(Outcome::Refused(NodeCause::failed(&server.name, error)))
         }
-        _ => Err(Outcome::Interrupted),
+        Err(error) => Err(Outcome::Unanswered(NodeCause::failed(&server.name, error))),
+        Ok(_) => Err(Outcome::Interrupted),
     }
 }
 
@@ -345,19 +353,17 @@ async fn distribute(
         send_all(referrals).await;
         return Ok(Outcome::Started(Box::new(view)));
     }
-    let refusals = members.iter().zip(answers).filter_map(|(member, answer)| {
-        let error = answer.err().filter(|error| error.kind().is_refusal())?;
-        Some((
-            error.kind().is_transient(),
-            NodeCause::failed(&member.name, error),
-        ))
+    let errors = members.iter().zip(answers).filter_map(|(member, answer)| {
+        let error = answer.err()?;
+        Some((error.kind(), NodeCause::failed(&member.name, error)))
     });
-    match refusals.min_by_key(|(is_transient, _)| *is_transient) {
-        // Other members may serve the view already, so a retry would hide this refusal.
-        Some((false, cause)) => Err(Error::InitRefused(cause)),
-        Some((true, cause)) => Ok(Outcome::Refused(cause)),
-        // If one member serves the view, the others get it at the next check.
+    // If one member serves the view, the others get it at the next check.
+    match errors.min_by_key(|(kind, _)| (!kind.is_refusal(), kind.is_transient())) {
         None => Ok(Outcome::Interrupted),
+        Some((kind, cause)) if !kind.is_refusal() => Ok(Outcome::Unanswered(cause)),
+        Some((kind, cause)) if kind.is_transient() => Ok(Outcome::Refused(cause)),
+        // Other members may serve the view already, so a retry would hide this refusal.
+        Some((_, cause)) => Err(Error::InitRefused(cause)),
     }
 }
 

@@ -101,7 +101,9 @@ impl RestartTask {
     pub(super) async fn join(&mut self) -> Option<Result<Option<View>, Error>> {
         let error = match self.task.join_next().await? {
             Ok(Ok(Outcome::Started(view))) => return Some(Ok(Some(*view))),
-            Ok(Ok(Outcome::Interrupted)) | Err(_) => return Some(Ok(None)),
+            Ok(Ok(Outcome::Interrupted | Outcome::Unanswered(_))) | Err(_) => {
+                return Some(Ok(None));
+            }
             Ok(Ok(Outcome::Refused(cause))) => Error::InitRefused(cause),
             Ok(Err(error)) => error,
         };

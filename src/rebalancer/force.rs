@@ -210,6 +210,11 @@ impl Rebalancer {
                 let nodes = vec![(cause.node.to_string(), Obstacle::Refuses)];
                 return Err(RebalanceError::Blocked { nodes });
             }
+            Outcome::Unanswered(cause) => {
+                check_all_replied(&left, &ClusterSnapshot::poll_all(&left).await)?;
+                let nodes = vec![(cause.node.to_string(), Obstacle::Silent)];
+                return Err(RebalanceError::Blocked { nodes });
+            }
             Outcome::Interrupted => {
                 let snapshot = ClusterSnapshot::poll_all(&left).await;
                 check_all_replied(&left, &snapshot)?;

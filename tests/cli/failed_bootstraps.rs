@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock::{Config, Router};
 use ringlock_test_support::{RedisServer, wait_until};
 
 use crate::lowered_epochs::record;
 use crate::membership::SHORT;
-use crate::refusing::require_replicas;
+use crate::refusing::{self, require_replicas};
 use crate::snapshots::succeed;
 use crate::testbed::{Testbed, until};
 use crate::unready_nodes::fill;
@@ -45,7 +46,20 @@ async fn assert_empty_member_is_quarantined(on_data_loss: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bootstrapping_router_quarantines_an_empty_member_while_another_is_down() {
+async fn a_bootstrapping_router_quarantines_a_changed_member_while_another_is_down() {
+    let first_start = "0123456789abcdef0123456789abcdef~0~30000~1~0~0-new";
+    assert!(QuarantineRecord::from_nonce(first_start).is_some());
+    for change in [
+        &["FLUSHALL"][..],
+        &["HSET", "ringlock!m", "nonce", first_start],
+        // The state of a snapshot has the stamp of an earlier run.
+        &["HSET", "ringlock!m", "nonce", "old", "inc", "earlier"],
+    ] {
+        assert_member_is_quarantined_after(change).await;
+    }
+}
+
+async fn assert_member_is_quarantined_after(change: &[&str]) {
     let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"10m\"\nview_lease = \"300ms\"");
     testbed.remove_init_now();
     let _router = Router::connect(Config::load(testbed.file()).unwrap())
@@ -56,9 +70,9 @@ async fn a_bootstrapping_router_quarantines_an_empty_member_while_another_is_dow
         testbed.servers.iter().all(|it| record(it).is_some())
     });
     testbed.servers[0].kill();
-    testbed.servers[1].flush();
-    until("b is quarantined again", || {
-        record(&testbed.servers[1]).is_some()
+    refusing::run(&testbed.servers[1], change);
+    until(&format!("b is quarantined again after {change:?}"), || {
+        record(&testbed.servers[1]).is_some_and(|it| it.requirements.members == 3)
     });
 }
 
@@ -156,6 +170,18 @@ fn a_force_that_recreates_the_cluster_asks_for_a_restart_of_the_routers() {
     let run = testbed.run(&["force", "--abandon", "b", "--i-promise-they-never-return"]);
     assert!(
         run.code == 0 && run.stderr.contains("running routers do not follow"),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn a_force_on_an_empty_server_names_the_node_that_is_down() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    testbed.servers[0].flush();
+    testbed.servers[1..].iter_mut().for_each(RedisServer::kill);
+    let run = testbed.run(&["force", "--abandon", "b", "--i-promise-they-never-return"]);
+    assert!(
+        run.code == 2 && run.stderr.contains("nothing was done: node c"),
         "{run:?}"
     );
 }

@@ -222,6 +222,13 @@ impl Bootstrap {
         self.merge_records();
     }
 
+    /// Returns true if a poll that is too incomplete to [observe](Self::observe) shows a server that
+    /// has changed, and so may have lost its record (T5). `statuses` has one entry per server.
+    pub fn has_changed(&self, statuses: &[Option<NodeStatus>]) -> bool {
+        let mut replies = self.servers.iter().zip(statuses);
+        replies.any(|(server, status)| status.as_ref().is_some_and(|it| *it != server.status))
+    }
+
     fn merge_records(&mut self) {
         let records = self.servers.iter().filter_map(Server::record);
         self.merged = records.fold(self.merged, |all, record| all.merge(record.requirements));

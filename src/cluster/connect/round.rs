@@ -36,7 +36,7 @@ impl From<Outcome> for Round {
         match outcome {
             Outcome::Started(view) => Self::Connected(view),
             Outcome::Refused(cause) => Self::Refused(cause),
-            Outcome::Interrupted => Self::Changed,
+            Outcome::Interrupted | Outcome::Unanswered(_) => Self::Changed,
         }
     }
 }

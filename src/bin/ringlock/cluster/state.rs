@@ -283,7 +283,7 @@ fn non_member(
             shutdown_advice(&report.node.server.address())
         ),
         NodeState::Serving(view) => format!(
-            "it is not a member of the cluster, and serves view {view}: once no configuration lists it, empty it before any other use ({HOW_TO_EMPTY})"
+            "it is not a member of the cluster, and serves view {view}: once no configuration lists it, empty it before any other use ({HOW_TO_EMPTY}); if a force has abandoned it, stop it now, or a key can have two holders"
         ),
         _ => "it is not a member of the cluster: if it has left, remove it from the configuration; if it is new, add it with `ringlock plan add`; otherwise follow \"Two clusters\" in the guide's chapter on changing the nodes".into(),
     }

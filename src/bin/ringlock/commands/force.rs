@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use clap::Args;
 use ringlock::proto::membership::quarantine_record::is_for_new_cluster;
-use ringlock::rebalancer::{ForceOutlook, RebalanceError};
+use ringlock::rebalancer::{ForceOutlook, Obstacle, RebalanceError};
 use ringlock::{Change, Config, Error, Init};
 
 use crate::change_run::{self, ChangeOptions};
@@ -70,11 +70,19 @@ impl Options {
             (snapshot.server_reports.iter()).partition(|report| is_abandoned(&report.name));
         let has_view = |it: &&ServerReport<'_>| it.seen.is_ok() && !knows_nothing(it);
         if snapshot.view.is_some()
-            || left.is_empty()
-            || !left.iter().copied().all(knows_nothing)
+            || !left.iter().copied().any(knows_nothing)
+            || !left.iter().all(|it| knows_nothing(it) || !it.answers())
             || abandoned.iter().any(has_view)
         {
             return Ok(None);
+        }
+        let silent = left.iter().filter(|it| !it.answers());
+        let nodes: Vec<_> = silent
+            .map(|it| (it.name.clone(), Obstacle::Silent))
+            .collect();
+        if !nodes.is_empty() {
+            let error = RebalanceError::Blocked { nodes };
+            return Err(refusal(&error).unwrap_or_else(|| error.into()));
         }
         let answering = abandoned.iter().filter(|it| it.answers());
         let nodes: Vec<String> = answering.map(|it| it.name.clone()).collect();

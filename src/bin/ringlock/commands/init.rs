@@ -33,7 +33,7 @@ pub(crate) struct Options {
     #[arg(long)]
     now: bool,
 
-    /// Instead of initializing, print [[node]] entries that are hash tags of this Redis
+    /// Instead of initializing, print `[[node]]` entries that are hash tags of this Redis
     /// Cluster, spread over its primaries: redis+cluster://[user:password@]host[:port],…
     /// The command connects with the configuration's certificates and namespace, but prints only
     /// the nodes: append them to that file.
