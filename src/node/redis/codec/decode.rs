@@ -173,7 +173,7 @@ fn set(
         values.next()?;
     }
     // The counts before and after each slot's requests.
-    let mut counts: SmallVec<[(u64, u64); 1]> = SmallVec::new();
+    let mut counts: SmallVec<[(u64, u64); 1]> = SmallVec::with_capacity(slots.len());
     for (_, taken) in slots {
         let last = match values.next()? {
             Value::Int(last) => u64::try_from(last).ok()?,

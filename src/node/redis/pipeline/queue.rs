@@ -265,6 +265,13 @@ impl Queue {
         }
     }
 
+    /// Frees the memory of an empty queue.
+    pub(crate) fn shrink(&mut self) {
+        if self.is_empty() {
+            *self = Self::new(self.is_literal);
+        }
+    }
+
     /// Returns a lower bound of the earliest deadline.
     pub(crate) fn expires(&self) -> Option<Instant> {
         (!self.is_empty()).then_some(self.expires)
@@ -284,15 +291,10 @@ impl Queue {
         }
     }
 
-    /// Removes the requests that have timed out. The server last replied at `heard_at`. An empty
-    /// queue frees its memory.
+    /// Removes the requests that have timed out. The server last replied at `heard_at`.
     pub(crate) fn expire(&mut self, now: Instant, heard_at: Instant) -> Vec<PendingRequest> {
         let mut expired = Vec::new();
-        if self.is_empty() {
-            *self = Self::new(self.is_literal);
-            return expired;
-        }
-        if now < self.expires {
+        if self.is_empty() || now < self.expires {
             return expired;
         }
         let mut earliest = Instant::MAX;
@@ -527,8 +529,10 @@ mod tests {
                 queue.push(pending(request, 9));
             }
         }
+        queue.shrink();
+        assert_eq!(queue.len(), 3 * 990);
         while queue.pop().is_some() {}
-        assert!(queue.expire(at(9), at(9)).is_empty());
+        queue.shrink();
         let room = [
             queue.urgent.capacity(),
             queue.releases.capacity(),
@@ -536,6 +540,15 @@ mod tests {
             queue.acquires_by_token.capacity(),
         ];
         assert_eq!(room, [0; 4]);
+    }
+
+    /// Under load the deadline timer fires often, and the queue is empty after every batch.
+    #[test]
+    fn a_deadline_check_keeps_the_buffers() {
+        let mut queue = Queue::default();
+        queue.reuse(Vec::with_capacity(MAX_BATCH));
+        assert!(queue.expire(at(9), at(9)).is_empty());
+        assert!(queue.vector(1).capacity() >= MAX_BATCH);
     }
 
     #[test]

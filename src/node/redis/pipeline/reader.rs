@@ -60,10 +60,7 @@ use crate::telemetry::events;
 /// The minimum free capacity of the inbox before a read.
 const READ_SIZE: usize = 16 * 1024;
 
-/// More answers than this from one read count as a burst.
-const MAX_QUIET_ANSWERS: usize = 8;
-
-/// How long after the start of a burst its buffers are freed. Under sustained load, they must grow
+/// How long after a reply unused buffer capacity is freed. Under sustained load, they must grow
 /// again this often.
 const SHRINK_DELAY: Duration = Duration::from_secs(5);
 
@@ -87,7 +84,7 @@ pub(crate) struct ConnectionReader<'a> {
     trust: ReplyTrust,
     count: Count,
     recheck_at: Instant,
-    /// When to free the buffers of a burst.
+    /// When to free unused buffer capacity.
     shrink_at: Option<Instant>,
     silence: Silence,
     /// Groups that await replies, oldest first. The newest may still be with the writer.
@@ -390,9 +387,7 @@ impl<'a> ConnectionReader<'a> {
         }
         completion.clock_hold = self.clock_monitor.hold();
         self.pipeline.apply_completion(completion, now);
-        if answers.len() > MAX_QUIET_ANSWERS {
-            self.shrink_at.get_or_insert(now + SHRINK_DELAY);
-        }
+        self.shrink_at.get_or_insert(now + SHRINK_DELAY);
         deliver(&mut answers);
         self.answers = answers;
         outcome

@@ -448,9 +448,11 @@ impl Pipeline {
         }
     }
 
-    /// Frees the writer's unused capacity.
+    /// Frees the unused capacity of the queue and the writer.
     pub(crate) fn shrink(&self) {
-        if let Some(writer) = self.state.lock().writer() {
+        let mut state = self.state.lock();
+        state.queue.shrink();
+        if let Some(writer) = state.writer() {
             writer.shrink();
         }
     }
