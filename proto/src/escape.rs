@@ -9,7 +9,7 @@ use std::fmt::Write;
 pub fn for_display(text: &[u8], max: usize) -> String {
     // Each input byte that is shown produces at least one byte of output.
     let cut = &text[..text.len().min(max.saturating_add(1))];
-    let mut out = String::new();
+    let mut out = String::with_capacity(cut.len());
     for char in String::from_utf8_lossy(cut).chars() {
         if out.len() >= max {
             out.push('…');

@@ -145,14 +145,19 @@ impl Dialect {
     /// Appends the counter increments and then the read of the view id. Both must follow the SETs,
     /// in this order (E1).
     fn count(&self, requests: &[PendingRequest], slots: &mut CounterIncrements, out: &mut Vec<u8>) {
-        for pending in requests {
+        for (index, pending) in requests.iter().enumerate() {
             let Request::Acquire { slot, count, .. } = &pending.request else {
                 continue;
             };
             let count = u64::from(*count);
             match slots.last_mut() {
                 Some((last, total)) if last == slot => *total += count,
-                _ => slots.push((*slot, count)),
+                Some(_) => {
+                    // In a quorum, most requests have their own counter.
+                    slots.reserve_exact(requests.len() - index);
+                    slots.push((*slot, count));
+                }
+                None => slots.push((*slot, count)),
             }
         }
         for &(slot, count) in slots.iter() {

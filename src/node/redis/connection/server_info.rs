@@ -264,7 +264,7 @@ impl Identity {
         let now = self.history().ok_or_else(|| malformed_reply("INFO"))?;
         let before = String::from_utf8_lossy(incarnation);
         let (run, _) = before.split_once('/').unwrap_or_default();
-        let now = format!("{run}/{now}");
+        let now = [run, &now].join("/");
         let ((data, evicted), (same, more)) = (stamp::parts(&before), stamp::parts(&now));
         if data != same {
             Err(NodeError::new(
