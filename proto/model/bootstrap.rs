@@ -103,6 +103,14 @@ impl Explored {
 
     /// Whether a starter may take a step.
     pub(crate) fn may_start(&self, world: &World, who: usize) -> bool {
+        match (self.source(who), &world.starters[who].stage) {
+            (Source::Follower, _) => false,
+            (Source::DyingLeader, Stage::Running(run)) if run.bootstrap.is_leader() => false,
+            _ => self.has_step(world, who),
+        }
+    }
+
+    fn has_step(&self, world: &World, who: usize) -> bool {
         let starter = &world.starters[who];
         match &starter.stage {
             Stage::Idle => {
@@ -125,7 +133,7 @@ impl Explored {
     /// Derives a starter's goal from the servers that it knows; `None` if it has nothing to do.
     fn goal(&self, world: &World, who: usize) -> Option<(Goal, Range<usize>)> {
         let (plan, names_all_nodes) = match self.source(who) {
-            Source::Memory => {
+            Source::Memory | Source::Follower | Source::DyingLeader => {
                 // A router remembers the newest view, whether or not a node still serves it.
                 let view = self.preferred_view(world, world.decided.last()?);
                 return self.restart_goal(world, &view, span(0));
@@ -374,9 +382,7 @@ impl Explored {
             _ => false,
         };
         if is_polled {
-            // D12: a router polls the servers during the wait.
-            self.read_nodes(world, 0);
-            let _ = self.act(world, 0);
+            self.poll_by_router(world);
         }
         if (self.source(who), tries, run.nonces) == (Source::MeetsFormerPrimary, 1, 0) {
             run.bootstrap
@@ -398,6 +404,20 @@ impl Explored {
                 Stage::Idle
             }
             _ => Stage::Running(Box::new(run)),
+        }
+    }
+
+    /// D12: a router polls the servers during another process's wait. It is the follower or, if there
+    /// is none, the first coordinator.
+    fn poll_by_router(&self, world: &mut World) {
+        let mut sources = self.scenario.sources.iter();
+        let Some(who) = sources.position(|it| *it == Source::Follower) else {
+            self.read_nodes(world, 0);
+            let _ = self.act(world, 0);
+            return;
+        };
+        while self.has_step(world, who) {
+            self.start(world, who);
         }
     }
 
@@ -485,6 +505,13 @@ impl Explored {
             && !nonce.starts_with(&format!("start-{who}-"))
         {
             *nonce = format!("{}-new", nonce.replace('~', "_")).into();
+        }
+        if self.scenario.is(Mutant::RivalRecordFollowed)
+            && self.source(who) == Source::Follower
+            && let Some(rival) = status.nonce.as_ref().and_then(|it| it.strip_suffix("-new"))
+        {
+            let epoch = format!("~{}~", self.first.id().epoch);
+            status.nonce = Some(rival.replacen("~0~", &epoch, 1).into());
         }
         if self.scenario.is(Mutant::FailbackIgnored) && was_bypassed(&status) {
             status.nonce = Some("unmarked".into());

@@ -212,6 +212,27 @@ pub(crate) const EMPTY_MEMBER_OF_TWO: Scenario = Scenario {
     ..ONE_URL
 };
 
+/// Like [`EMPTY_MEMBER_OF_TWO`], but the router that polls is in a bootstrap, whose leader stops
+/// before it reaches the empty server.
+pub(crate) const STALLED_LEADER: Scenario = Scenario {
+    name: "one URL of two meets a server that the leader has not reached",
+    coordinators: &[],
+    ballots: &[],
+    starters: &[1, 1, 1],
+    sources: &[
+        Source::UrlsOfEmptyServers(ONE_NODE),
+        Source::Follower,
+        Source::DyingLeader,
+    ],
+    max_ttl: 3,
+    ttl: 3,
+    horizon: 2,
+    attempts: [1, 1],
+    claims: Claim::DEPLOYMENT,
+    coverage: &[Seen::Granted, Seen::Disturbed],
+    ..EMPTY_MEMBER_OF_TWO
+};
+
 /// The server restarts with a snapshot while no router runs.
 pub(crate) const ONE_URL_ALONE: Scenario = Scenario {
     name: "one URL of three meets a snapshot",
@@ -497,6 +518,7 @@ impl Explored {
 }
 
 each_holds! {
+    a_stalled_leader_breaks_no_claim: STALLED_LEADER,
     an_empty_member_of_two_breaks_no_claim: EMPTY_MEMBER_OF_TWO,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_breaks_no_claim: FAILOVER,

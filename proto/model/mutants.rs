@@ -26,7 +26,8 @@ use crate::deployments::{
     DEMOTED_UNSEEN, DURABLE, EMPTY_MEMBER_OF_TWO, FAILBACK, FAILED_CHECK, FAILOVER,
     FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START, LARGER_FILE,
     NEVER_STOPPED, OLD_SNAPSHOT, ONE_URL, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL,
-    SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STOPPED_LATE, UNANNOUNCED,
+    SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STALLED_LEADER, STOPPED_LATE,
+    UNANNOUNCED,
 };
 use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::grace::{GRACE, GRACE_OF_THREE};
@@ -269,6 +270,7 @@ each_is_caught! { Mutant;
     without_a_new_wait_after_a_late_announcement: FailbackIgnored in UNANNOUNCED,
     with_a_stored_wait_ignored: RecordIgnored in STALE_FILE,
     with_a_stored_member_count_ignored: RecordIgnored in ONE_URL,
+    with_a_rival_record_followed: RivalRecordFollowed in STALLED_LEADER,
     with_an_empty_member_ignored: EmptyMemberIgnored in EMPTY_MEMBER_OF_TWO,
     with_a_stored_max_ttl_ignored: StoredViewIgnored in STALE_FILE_ALONE,
     with_stored_members_ignored: StoredViewIgnored in ONE_URL_ALONE,

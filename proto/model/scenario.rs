@@ -119,6 +119,10 @@ pub(crate) enum Aim {
 pub(crate) enum Source {
     /// A router that remembers the newest view.
     Memory,
+    /// Like `Memory`, but it takes its steps only while another starter waits.
+    Follower,
+    /// Like `Memory`, but it exits once it has quarantined the first server.
+    DyingLeader,
     /// A router that was paused while the cluster was recreated at a lower epoch.
     EarlierCluster,
     /// Like `EarlierCluster`, but that cluster had `on_data_loss = "continue"`.
@@ -541,6 +545,8 @@ pub(crate) enum Mutant {
     SpareViewKept,
     /// A router leaves an empty member to a bootstrap that never reaches it.
     EmptyMemberIgnored,
+    /// A follower takes the record of a rival first start for its leader's.
+    RivalRecordFollowed,
     /// A server that refuses a new quarantine joins with its earlier nonce.
     EarlierNonceJoins,
     /// A bootstrap ignores the requirements and the view that other processes have stored.

@@ -56,7 +56,7 @@ pub(crate) enum Outcome {
 pub(crate) struct BootstrapCaller<'a> {
     /// Receives the remaining time.
     pub(crate) listener: &'a Listener,
-    /// Whether a caller waits. Otherwise a follower sends nothing until its leader is overdue.
+    /// Whether a caller waits for the result. Otherwise the bootstrap runs beside a reconciler.
     pub(crate) is_waiting: bool,
 }
 
@@ -206,7 +206,8 @@ fn announce_wait(bootstrap: &Bootstrap, listener: &Listener, now: Instant) -> Op
     Some(remaining)
 }
 
-/// Returns when to check the servers again during a wait.
+/// Returns when to check the servers again during a wait. Followers poll too, because the leader
+/// may have exited and a server may lose its record (T5).
 fn next_poll(bootstrap: &Bootstrap, caller: &BootstrapCaller<'_>, now: Instant) -> Instant {
     let due = bootstrap.wait_deadline().filter(|due| now < *due);
     match due {
@@ -215,7 +216,7 @@ fn next_poll(bootstrap: &Bootstrap, caller: &BootstrapCaller<'_>, now: Instant) 
         None if caller.is_waiting => now + RETRY_DELAY,
         None => now + POLL_INTERVAL,
         Some(due) if caller.is_waiting => due.min(now + POLL_INTERVAL),
-        Some(due) => due + RETRY_DELAY.mul_f64(rand::random()),
+        Some(due) => due.min(now + POLL_INTERVAL) + RETRY_DELAY.mul_f64(rand::random()),
     }
 }
 

@@ -163,7 +163,9 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
         before.status(&server.name)?.served()?;
         Some(NodeCause::failed(&server.name, answer.err()?))
     });
-    let failures = before.silent().iter().cloned().chain(rejections).collect();
+    let failures = before.silent().iter().cloned().chain(rejections);
+    // A server that was demoted during this check restarts the wait, but grants nothing anymore.
+    let failures = failures.filter(|it| !it.is_replica()).collect();
     let view = latest_view(&before).await;
     let stopped = before
         .answers()

@@ -43,6 +43,11 @@ impl NodeCause {
     pub(crate) fn is_evicting(&self) -> bool {
         matches!(&self.cause, Cause::Failed(error) if error.kind() == NodeErrorKind::Evicting)
     }
+
+    /// Returns true if the node's server is a replica.
+    pub(crate) fn is_replica(&self) -> bool {
+        matches!(&self.cause, Cause::Failed(error) if error.is_replica())
+    }
 }
 
 impl fmt::Display for NodeCause {

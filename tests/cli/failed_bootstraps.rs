@@ -45,22 +45,67 @@ async fn assert_empty_member_is_quarantined(on_data_loss: &str) {
     succeed(&testbed, "ringlock exec k --wait 20s -- true");
 }
 
+const FIRST_START: &str = "0123456789abcdef0123456789abcdef~0~30000~1~0~0-new";
+
+/// Commands after which a quarantined server no longer shows its cluster.
+const CHANGES: [&[&str]; 3] = [
+    &["FLUSHALL"],
+    &["HSET", "ringlock!m", "nonce", FIRST_START],
+    // The state of a snapshot has the stamp of an earlier run.
+    &["HSET", "ringlock!m", "nonce", "old", "inc", "earlier"],
+];
+
+const LONG_WAIT: &str = "max_ttl = \"10m\"\nview_lease = \"300ms\"";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bootstrapping_router_quarantines_a_changed_member_while_another_is_down() {
-    let first_start = "0123456789abcdef0123456789abcdef~0~30000~1~0~0-new";
-    assert!(QuarantineRecord::from_nonce(first_start).is_some());
-    for change in [
-        &["FLUSHALL"][..],
-        &["HSET", "ringlock!m", "nonce", first_start],
-        // The state of a snapshot has the stamp of an earlier run.
-        &["HSET", "ringlock!m", "nonce", "old", "inc", "earlier"],
-    ] {
+    assert!(QuarantineRecord::from_nonce(FIRST_START).is_some());
+    for change in CHANGES {
         assert_member_is_quarantined_after(change).await;
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_quarantines_a_changed_member_when_its_leader_has_died() {
+    let testbed = Testbed::with_times(3, 3, 1, LONG_WAIT);
+    testbed.remove_init_now();
+    let _router = Router::connect(Config::load(testbed.file()).unwrap())
+        .await
+        .unwrap();
+    let [first, _, last] = &testbed.servers[..] else {
+        panic!("there are three servers");
+    };
+    let shows_cluster = |server| record(server).is_some_and(|it| it.requirements.members == 3);
+    testbed.servers[..2].iter().for_each(RedisServer::flush);
+    until("the bootstrap has begun", || {
+        testbed.servers.iter().all(shows_cluster)
+    });
+    for change in CHANGES {
+        // Another process takes the lead, and dies.
+        let nonce = record(first).unwrap().to_nonce("leader");
+        refusing::run(first, &["HSET", "ringlock!m", "nonce", &nonce]);
+        // The router reads the new nonce and then the history, in three scripts.
+        let before = script_calls(first);
+        until("the router follows", || script_calls(first) > before + 3);
+        refusing::run(last, change);
+        until(&format!("c is quarantined again after {change:?}"), || {
+            shows_cluster(last)
+        });
+    }
+}
+
+fn script_calls(server: &RedisServer) -> u64 {
+    let mut info = redis::cmd("INFO");
+    let stats: String = info
+        .arg("commandstats")
+        .query(&mut server.client())
+        .unwrap();
+    let (_, calls) = stats.split_once("cmdstat_evalsha:calls=").unwrap();
+    calls.split(',').next().unwrap().parse().unwrap()
+}
+
 async fn assert_member_is_quarantined_after(change: &[&str]) {
-    let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"10m\"\nview_lease = \"300ms\"");
+    let mut testbed = Testbed::with_times(3, 3, 1, LONG_WAIT);
     testbed.remove_init_now();
     let _router = Router::connect(Config::load(testbed.file()).unwrap())
         .await

@@ -32,7 +32,7 @@ pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};
 use crate::lease::FORCE_EPOCH_GAP;
 use crate::membership::cluster_name::{origin, renewed};
-use crate::membership::quarantine_record::Requirements;
+use crate::membership::quarantine_record::{Requirements, is_outdated};
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::requests::{quarantine, quarantine_with_view};
 use crate::membership::topology::{Node, TopologyError};
@@ -474,11 +474,16 @@ impl Bootstrap {
         if self.needs_history() {
             return Some(Step::Observe);
         }
-        let mut delay = self.takeover_delay;
-        if self.goal.requirements.epoch < self.requirements().epoch {
+        let (epoch, mut delay) = (self.goal.requirements.epoch, self.takeover_delay);
+        if epoch < self.requirements().epoch {
             delay *= OUTDATED_DELAY_FACTOR;
         }
-        let due = self.wait_deadline().unwrap_or_default();
+        // T5: a rival that knows less may finish sooner, so the leader must replace its record now.
+        let has_rival = epoch > 0 && self.servers.iter().any(|it| is_outdated(&it.status, epoch));
+        let due = self
+            .wait_deadline()
+            .filter(|_| !has_rival)
+            .unwrap_or_default();
         let overdue = due.max(self.servers[0].unchanged_since) + delay;
         (self.observed_at < overdue).then_some(Step::Wait(overdue))
     }

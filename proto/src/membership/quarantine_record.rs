@@ -197,11 +197,17 @@ pub fn joining_nonce(fresh: &str, epoch: u32) -> Nonce {
 }
 
 /// Returns the latest epoch that the process which quarantined the server knew, if the nonce shows it.
-pub(super) fn quarantine_epoch(status: &NodeStatus) -> Option<u32> {
+fn quarantine_epoch(status: &NodeStatus) -> Option<u32> {
     match status.nonce.as_deref()?.strip_suffix(JOINING) {
         Some(rest) => rest.rsplit_once('~')?.1.parse().ok(),
         None => Some(QuarantineRecord::from_status(status)?.requirements.epoch),
     }
+}
+
+/// Returns true if the server was quarantined by a process that knew no view of `epoch` or later. That
+/// process may still admit the server, and any view that it stored there is outdated (T5, P10).
+pub(super) fn is_outdated(status: &NodeStatus, epoch: u32) -> bool {
+    is_for_new_cluster(status) || quarantine_epoch(status).is_some_and(|known| known < epoch)
 }
 
 /// Returns true if the server is quarantined as a joining node (P10).

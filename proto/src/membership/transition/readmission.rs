@@ -16,8 +16,7 @@ use crate::membership::foreign_views::ForeignViews;
 use crate::membership::loss_waits::{exclusion_wait, expiry_wait};
 use crate::membership::placeholder::{excluded_at, min_record_epoch, placeholder, replaces};
 use crate::membership::quarantine_record::{
-    QuarantineRecord, Requirements, is_for_new_cluster, is_joining, joining_nonce,
-    quarantine_epoch, skipped_time,
+    QuarantineRecord, Requirements, is_joining, is_outdated, joining_nonce, skipped_time,
 };
 use crate::membership::requests::{quarantine, quarantine_with_view};
 use crate::membership::seal::{has_all_entries, is_sealed, unsealed};
@@ -235,12 +234,6 @@ impl Transition {
             }
         }
     }
-}
-
-/// Returns true if the server was quarantined by a process that knew no view of `epoch` or later. That
-/// process may still admit the server, and any view that it stored there is outdated (T5, P10).
-fn is_outdated(status: &NodeStatus, epoch: u32) -> bool {
-    is_for_new_cluster(status) || quarantine_epoch(status).is_some_and(|known| known < epoch)
 }
 
 /// Returns the time at which `wait` has certainly passed since `start`. A zero wait needs no drift
