@@ -72,8 +72,16 @@ impl Confirmations {
 
     /// Returns true if every node has answered under the view since `since`.
     pub fn has_all(&self, since: Instant) -> bool {
-        let mut nodes = (0..self.seen_at.len()).map(|node| NodeIndex::new(node as u16));
-        nodes.all(|node| self.seen_at(node) >= since)
+        self.all_seen_at() >= since
+    }
+
+    /// Returns the latest instant since which every node has answered under the view.
+    pub fn all_seen_at(&self) -> Instant {
+        let nodes = (0..self.seen_at.len()).map(|node| NodeIndex::new(node as u16));
+        nodes
+            .map(|node| self.seen_at(node))
+            .min()
+            .unwrap_or(Instant::MAX)
     }
 
     /// Returns the nodes outside `placement` to probe with STATUS for an operation started at `t0`

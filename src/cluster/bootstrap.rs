@@ -14,6 +14,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
+use crate::cluster::timing::idle_interval;
 use crate::error::{Error, NodeCause};
 use crate::node;
 use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
@@ -216,7 +217,11 @@ fn next_poll(bootstrap: &Bootstrap, caller: &BootstrapCaller<'_>, now: Instant) 
         None if caller.is_waiting => now + RETRY_DELAY,
         None => now + POLL_INTERVAL,
         Some(due) if caller.is_waiting => due.min(now + POLL_INTERVAL),
-        Some(due) => due.min(now + POLL_INTERVAL) + RETRY_DELAY.mul_f64(rand::random()),
+        Some(due) => {
+            // There may be thousands of followers, so they poll no more often than idle routers.
+            let interval = bootstrap.known_view().map_or(POLL_INTERVAL, idle_interval);
+            (due + RETRY_DELAY.mul_f64(rand::random())).min(now + interval)
+        }
     }
 }
 

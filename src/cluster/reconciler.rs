@@ -73,7 +73,7 @@ use crate::cluster::restart::RestartContext;
 use crate::cluster::restart_task::RestartTask;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::cluster::timing::{
-    MAX_BACKOFF_EXPONENT, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects, idle_until,
+    MAX_BACKOFF_EXPONENT, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects, idle_interval,
     proposal_jitter,
 };
 use crate::cluster::{driver, locked_out, observations, proposer};
@@ -147,7 +147,7 @@ impl Reconciler {
         // One transition lasts across all checks. Its waits count from this process's first
         // observation (V4), so recreating it would restart them.
         let mut transition = Transition::new(Goal::Keep, Arc::clone(&view_nodes.view));
-        let mut due = idle_until(&view_nodes);
+        let mut due = clock::now() + idle_interval(&view_nodes.view);
         let (mut futile_polls, mut polled_at, mut has_next_step) = (0, clock::now(), false);
         drop(view_nodes);
         loop {
@@ -176,8 +176,11 @@ impl Reconciler {
             let Some(view_nodes) = self.view_nodes() else {
                 return;
             };
-            if !is_wanted && !has_next_step && self.skips_idle_check(&view_nodes) {
-                due = idle_until(&view_nodes);
+            if !is_wanted
+                && !has_next_step
+                && let Some(later) = self.postpone_check(&view_nodes)
+            {
+                due = later;
                 continue;
             }
             transition.on_view_decided(Arc::clone(&view_nodes.view));
@@ -211,7 +214,7 @@ impl Reconciler {
             };
             has_next_step = next_step.due.is_some();
             let step_due = next_step.due.unwrap_or(Instant::MAX);
-            due = step_due.min(idle_until(&view_nodes));
+            due = step_due.min(clock::now() + idle_interval(&view_nodes.view));
             self.refresh.finish(next_step.made_progress, error);
             let sealed = (view_nodes.handles().iter()).filter(|it| transition.is_sealed(&it.name));
             let node_returns = any_reconnects(sealed, &transition, polled_at);
@@ -224,24 +227,25 @@ impl Reconciler {
         }
     }
 
-    /// Returns true if the periodic check can be skipped, because a bootstrap is running or recent
+    /// Returns a later time for the periodic check if a bootstrap is running or recent
     /// replies show that the cluster is healthy.
-    fn skips_idle_check(&self, view_nodes: &ViewNodes) -> bool {
+    fn postpone_check(&self, view_nodes: &ViewNodes) -> Option<Instant> {
+        let interval = idle_interval(&view_nodes.view);
         if self.bootstrap.is_running() {
             // The bootstrap polls the nodes itself.
-            return true;
+            return Some(clock::now() + interval);
         }
         // G6: grants need a recently confirmed view, and replies to lock requests confirm it too.
         // Require every member, or a data loss on a node without traffic would go unnoticed.
-        let since = clock::now() - view_nodes.view.view_lease() / 2;
+        let due = view_nodes.confirmations.all_seen_at() + interval;
         let is_healthy = self.refresh.exhausted_epoch() != view_nodes.view.id().epoch
-            && view_nodes.confirmations.has_all(since)
+            && clock::now() < due
             && view_nodes.returning.lock().is_empty();
         if is_healthy {
             let handles = view_nodes.handles().iter();
             handles.for_each(|handle| handle.meter.serves());
         }
-        is_healthy
+        is_healthy.then_some(due)
     }
 
     /// Handles the result of a bootstrap. Returns true if the cluster should be checked again

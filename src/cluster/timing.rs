@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::nodes::{NodeHandle, ViewNodes};
+use crate::cluster::nodes::NodeHandle;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::seal::same_lineage;
@@ -66,11 +66,11 @@ pub(crate) fn proposal_jitter(view: &View, next: &View) -> Duration {
     }
 }
 
-/// Returns the time of the next periodic check: after 40% to 50% of `view_lease`, well before the
+/// Returns the time until the next periodic check: 40% to 50% of `view_lease`, well before the
 /// view's confirmation expires. The jitter spreads out the checks of different routers.
-pub(crate) fn idle_until(view_nodes: &ViewNodes) -> Instant {
-    let half = view_nodes.view.view_lease() / 2;
-    clock::now() + half - half.mul_f64(rand::random::<f64>() / 5.0)
+pub(crate) fn idle_interval(view: &View) -> Duration {
+    let half = view.view_lease() / 2;
+    half - half.mul_f64(rand::random::<f64>() / 5.0)
 }
 
 /// Returns a future that completes when one of `handles` may have restarted or failed over after

@@ -40,6 +40,25 @@ async fn routers(cluster: &Cluster) -> Vec<Router> {
     routers
 }
 
+/// Assumption D13 and the delay before a durable node is bootstrapped rely on this interval.
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn an_idle_router_polls_every_half_view_lease() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let router = cluster.router(1).await;
+    let half = router.view().view_lease() / 2;
+    for _ in 0..10 {
+        router.acquire("k").await.unwrap().release().await.unwrap();
+        let start = asked(&cluster);
+        for _ in 0..4 {
+            let before = asked(&cluster);
+            sleep(half + ms(5)).await;
+            assert!(asked(&cluster) > before, "no poll in {half:?}");
+        }
+        assert!(asked(&cluster) - start <= 5);
+    }
+}
+
 /// Nodes that are lost at once, of so many.
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
