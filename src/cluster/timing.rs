@@ -8,7 +8,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use ringlock_ring::NodeIndex;
 
-use crate::clock;
 use crate::cluster::nodes::NodeHandle;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::placeholder::is_exclusion;
