@@ -34,8 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a request that lost a race with another process.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How late a leader may be before another process takes over. Each process adds a random
-/// delay of up to the same length.
+/// How late a leader may initially be before another process takes over. Each process adds a
+/// random delay of up to the same length.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(500);
 
 /// How long a server may take to report the age of its data.
@@ -152,8 +152,10 @@ async fn take_steps(
                 None
             }
             Step::Adopt(view) => {
-                if let Some(name) = bootstrap.adopts_first()
+                if let Some(name) = bootstrap.contested_node()
                     && let Err(outcome) = send_view(&view, name, servers).await
+                    // A node that merely fails blocks the others only if safety requires it.
+                    && (matches!(outcome, Outcome::Interrupted) || bootstrap.adopts_first().is_some())
                 {
                     return Ok(outcome);
                 }

@@ -32,7 +32,7 @@ async fn ask(node: &TestNode, request: Request) -> Reply {
     answer.unwrap()
 }
 
-async fn status(node: &TestNode) -> NodeStatus {
+pub(crate) async fn status(node: &TestNode) -> NodeStatus {
     node::status(&*node::direct(node)).await
 }
 
@@ -241,7 +241,7 @@ async fn ten_routers_at_once_agree_on_one_view() {
     }
 }
 
-fn delay_answers(cluster: &Cluster, delay: Duration) {
+pub(crate) fn delay_answers(cluster: &Cluster, delay: Duration) {
     for node in &cluster.nodes {
         if let TestNode::Memory(node) = node {
             node.set_delay(delay);

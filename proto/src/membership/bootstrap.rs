@@ -22,6 +22,7 @@ mod clock_epoch;
 mod failover_checks;
 mod goal;
 mod server;
+mod takeover;
 
 use std::time::Duration;
 
@@ -30,19 +31,16 @@ pub use self::failover_checks::{CheckResult, FailoverChecks};
 pub use self::goal::{Goal, diverges};
 pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};
+use self::takeover::TakeoverDelay;
 use crate::lease::FORCE_EPOCH_GAP;
 use crate::membership::cluster_name::{origin, renewed};
-use crate::membership::quarantine_record::{Requirements, is_outdated};
+use crate::membership::quarantine_record::Requirements;
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::requests::{quarantine, quarantine_with_view};
 use crate::membership::topology::{Node, TopologyError};
 use crate::membership::view::{Nonces, View};
 use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
 use crate::time::{Instant, certainly_passed, with_drift_margin};
-
-/// How many times longer a process waits before it takes over, if another process knows a later
-/// view. Processes that know that view then go first, and the cluster keeps its topology (T7).
-const OUTDATED_DELAY_FACTOR: u32 = 3;
 
 /// The next thing for the driver to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,8 +83,7 @@ pub struct Bootstrap {
     merged: Requirements,
     /// The servers, in the same order in every process.
     servers: Vec<Server>,
-    /// How late a leader may be before this process takes over.
-    takeover_delay: Duration,
+    takeover_delay: TakeoverDelay,
     /// When the latest observation was requested.
     observed_at: Instant,
     /// A request has failed, so the latest observation is outdated.
@@ -128,7 +125,7 @@ impl Bootstrap {
                 .collect(),
             merged: goal.requirements,
             goal,
-            takeover_delay,
+            takeover_delay: TakeoverDelay::new(takeover_delay),
             observed_at: now,
             is_outdated: true,
             has_later_view: false,
@@ -209,6 +206,9 @@ impl Bootstrap {
         debug_assert_eq!(reports.len(), self.servers.len());
         let clocks: Vec<_> = reports.iter().map(|report| report.wall_clock).collect();
         self.clock_epoch = agreed_epoch(wall_clock, &clocks);
+        let is_takeover = self.is_late_takeover(&reports[0].status, now);
+        self.takeover_delay
+            .adapt(now.saturating_since(asked_at), is_takeover);
         let known = self.goal.known_requirements();
         for (server, report) in self.servers.iter_mut().zip(reports) {
             // T5: the driver has read the views that were stored before the bootstrap began.
@@ -334,10 +334,18 @@ impl Bootstrap {
     /// Returns the next server to quarantine. A force begins with the nodes that were leaving,
     /// because any process may finish it once the remaining nodes have its record (F2).
     fn next_unclaimed(&self, required: Requirements) -> Option<(usize, &Server)> {
+        // T7: the leader may be sending its view right now.
+        let is_due = self
+            .wait_deadline()
+            .is_some_and(|due| due <= self.observed_at);
+        let contested = self.contested_node().filter(|_| is_due);
         let servers = self.servers.iter().enumerate();
         servers
             .filter(|(_, server)| !server.is_claimed(required))
-            .min_by_key(|(_, server)| required.is_forced && self.goal.includes(&server.name))
+            .min_by_key(|(_, server)| {
+                let remains_after_force = required.is_forced && self.goal.includes(&server.name);
+                (remains_after_force, contested != Some(&server.name))
+            })
     }
 
     /// Returns true if neither this process nor any server remembers a view, and no node was
@@ -444,48 +452,6 @@ impl Bootstrap {
             )));
         }
         None
-    }
-
-    /// Returns the step of a follower. `None` if this process leads or takes over (T7).
-    fn follow(&self, mut required: Requirements) -> Option<Step> {
-        if !self.goal.names_all_nodes {
-            // The default wait of a list of URLs is no reason to replace a file's topology.
-            required.wait = Duration::ZERO;
-        }
-        let first = &self.servers[0];
-        let leader_knows_enough = match first.record() {
-            Some(record) => record.requirements.covers(required),
-            None => first.has_unknown_cluster() && required.epoch == 0,
-        };
-        let must_restart = self.servers.iter().any(Server::must_restart_wait);
-        // F3: a force leads although it does not claim the servers that it abandons.
-        let mut records = self.servers.iter().filter_map(Server::record);
-        let is_forcing = !self.goal.requirements.is_forced
-            && records.any(|it| it.requirements.is_forced && it.requirements.covers(required));
-        let has_leader = is_forcing || first.is_quarantined() && leader_knows_enough;
-        if first.is_own() || !has_leader || must_restart {
-            return None;
-        }
-        self.wait_for_leader()
-    }
-
-    /// Returns the step that waits for the leader. `None` if the leader is overdue.
-    fn wait_for_leader(&self) -> Option<Step> {
-        if self.needs_history() {
-            return Some(Step::Observe);
-        }
-        let (epoch, mut delay) = (self.goal.requirements.epoch, self.takeover_delay);
-        if epoch < self.requirements().epoch {
-            delay *= OUTDATED_DELAY_FACTOR;
-        }
-        // T5: a rival that knows less may finish sooner, so the leader must replace its record now.
-        let has_rival = epoch > 0 && self.servers.iter().any(|it| is_outdated(&it.status, epoch));
-        let due = self
-            .wait_deadline()
-            .filter(|_| !has_rival)
-            .unwrap_or_default();
-        let overdue = due.max(self.servers[0].unchanged_since) + delay;
-        (self.observed_at < overdue).then_some(Step::Wait(overdue))
     }
 
     /// T6: asks each surviving member what it has accepted, before a quarantine erases that.

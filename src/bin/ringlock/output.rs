@@ -51,7 +51,7 @@ pub(crate) const EXITS: [(Exit, &str); 13] = [
     ),
     (
         Exit::Degraded,
-        "status, doctor: a problem was found, or a change is in progress; readmit: nodes are unavailable; locks: some nodes were skipped",
+        "status, doctor: a problem was found; status: a change is in progress; readmit: nodes are unavailable; locks: some nodes were skipped",
     ),
     (
         Exit::Outdated,

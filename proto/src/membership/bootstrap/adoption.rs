@@ -40,6 +40,16 @@ impl Bootstrap {
         may_have_rival.then_some(&first.name)
     }
 
+    /// Returns the node at which both the adoption and a late takeover begin, so that one of them
+    /// fails without effect (T7). If each won some nodes, those of the takeover would need another
+    /// wait.
+    pub fn contested_node(&self) -> Option<&str> {
+        let mut names = self.servers.iter().map(|it| it.name.as_str());
+        let is_at_risk = self.goal.topology.nodes.len() > 1 && !self.is_waived();
+        self.adopts_first()
+            .or_else(|| names.find(|name| is_at_risk && self.goal.includes(name)))
+    }
+
     fn needed_by(&self, node: &Node) -> NeededBy {
         let mut servers = self.servers.iter();
         let has_served = servers.any(|it| it.name == node.name && it.remembers_serving());

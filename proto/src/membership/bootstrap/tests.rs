@@ -3,8 +3,10 @@
 mod failover;
 mod force;
 mod servers;
+mod takeover;
 
 use self::servers::Servers;
+use super::takeover::OUTDATED_DELAY_FACTOR;
 use super::*;
 use crate::membership::quarantine_record::{QuarantineRecord, joining_nonce};
 use crate::membership::recovery::epoch_from_time;
@@ -130,23 +132,6 @@ fn a_process_that_knows_more_takes_over_at_once() {
     let stop = Step::Stop(StopReason::Superseded);
     assert_eq!(servers.run(&mut joining_node), stop);
     assert_eq!(servers.finish(&mut veteran).1, with_drift_margin(secs(40)));
-}
-
-#[test]
-fn a_follower_takes_over_if_the_leader_leaves_the_record_of_a_rival() {
-    let mut servers = Servers::new(2);
-    let lost = servers.lose(first(2, 30));
-    servers.interrupt(first(2, 2));
-    let with_rival = servers.tables[1].clone();
-    servers.interrupt(Goal::restart(&lost, secs(30)));
-    servers.tables[1] = with_rival;
-    let mut follower = servers.begin(Goal::restart(&lost, secs(30)));
-    let overdue = servers.now + TAKEOVER_DELAY;
-    assert_eq!(servers.run(&mut follower), Step::Wait(overdue));
-    servers.now = overdue;
-    servers.run(&mut follower);
-    let record = QuarantineRecord::from_status(&servers.status(1)).unwrap();
-    assert_eq!(record.requirements.epoch, lost.id().epoch);
 }
 
 #[test]

@@ -36,7 +36,7 @@ impl Servers {
         Bootstrap::new(goal, servers, self.now, TAKEOVER_DELAY, 1)
     }
 
-    fn observe(&mut self, bootstrap: &mut Bootstrap) {
+    pub(super) fn observe(&mut self, bootstrap: &mut Bootstrap) {
         let reports = (0..bootstrap.servers.len()).map(|at| {
             let Reply::PriorState(prior) = self.tables[at].apply(self.now, &Request::PriorState)
             else {
