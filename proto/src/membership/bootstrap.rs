@@ -309,7 +309,7 @@ impl Bootstrap {
             };
             let mut record = self.goal.record(&server.name, &server.status, required);
             record.skipped = Some(skipped);
-            let nonce = record.to_nonce(&fresh());
+            let nonce = record.to_nonce(&self.with_takeover_time(index, fresh()));
             let keeps_view =
                 self.goal.keep_view_on.contains(&server.name) && server.status.nonce.is_some();
             let request = match self.goal.known_view.as_ref().filter(|_| !keeps_view) {
@@ -371,7 +371,13 @@ impl Bootstrap {
     /// Returns when every earlier lease is over. `None` until every server is quarantined and
     /// has reported its history.
     pub fn wait_deadline(&self) -> Option<Instant> {
-        let (wait, is_first) = (with_drift_margin(self.requirements().wait), self.is_first());
+        self.deadline_after(Duration::ZERO)
+    }
+
+    /// Like [`Self::wait_deadline`], for a wait that is `extra` longer unless it is skipped.
+    fn deadline_after(&self, extra: Duration) -> Option<Instant> {
+        let wait = with_drift_margin(self.requirements().wait) + extra;
+        let is_first = self.is_first();
         let former_primary = self.former_primary_idle.map(|idle| end_of_wait(idle, wait));
         let mut due = former_primary.unwrap_or_default();
         for server in &self.servers {

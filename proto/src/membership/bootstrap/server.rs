@@ -106,6 +106,12 @@ impl Server {
         self.is_quarantined() && self.history.is_none()
     }
 
+    /// Returns when the history was read, and for how long the server had been quarantined by then.
+    pub(super) fn quarantine_age(&self) -> Option<(Instant, Duration)> {
+        let (read_at, history) = self.history?;
+        Some((read_at, history.prior.quarantined_for.unwrap_or_default()))
+    }
+
     pub(super) fn must_restart_wait(&self) -> bool {
         self.must_restart_wait
     }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::server::Server;
+use super::server::{Server, end_of_wait};
 use super::{Bootstrap, Step};
 use crate::membership::quarantine_record::{Requirements, is_outdated};
-use crate::node::message::NodeStatus;
+use crate::node::message::{NodeStatus, Nonce};
 use crate::time::Instant;
 
 /// How many times longer a process waits before it takes over, if another process knows a later
@@ -18,6 +18,9 @@ const EXPECTED_ROUND_TRIP: Duration = Duration::from_millis(25);
 
 /// Limits the growth of the delay, and so the extra pause if a leader has really exited.
 const MAX_DELAY_FACTOR: u32 = 16;
+
+/// Precedes the time of a takeover in the first server's nonce.
+const TAKEOVER_SEPARATOR: char = '+';
 
 /// How late a leader may be before this process takes over.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -93,22 +96,49 @@ impl Bootstrap {
         }
         let epoch = self.goal.requirements.epoch;
         let has_rival = epoch > 0 && self.servers.iter().any(|it| is_outdated(&it.status, epoch));
-        let (since, mut delay) = match self.wait_deadline().filter(|_| !has_rival) {
-            Some(due) => {
-                let changes = self.servers.iter().map(|it| it.unchanged_since);
-                (
-                    changes.fold(due, Instant::max),
-                    self.takeover_delay.after_wait(),
-                )
-            }
-            // T5: a rival that knows less may finish sooner on a server without a current record.
-            None => (self.servers[0].unchanged_since, self.takeover_delay.initial),
+        let factor = if epoch < self.requirements().epoch {
+            OUTDATED_DELAY_FACTOR
+        } else {
+            1
         };
-        if epoch < self.requirements().epoch {
-            delay *= OUTDATED_DELAY_FACTOR;
-        }
-        let overdue = since + delay;
+        // T5: a rival that knows less may finish sooner on a server without a current record.
+        let quarantines_due =
+            self.servers[0].unchanged_since + self.takeover_delay.initial * factor;
+        let overdue = self
+            .view_overdue_at(factor)
+            .filter(|_| !has_rival)
+            .unwrap_or(quarantines_due);
         (self.observed_at < overdue).then_some(Step::Wait(overdue))
+    }
+
+    /// Returns when the leader is late with its view, if the delays are multiplied by `factor`. `None`
+    /// until every server is quarantined.
+    ///
+    /// The delay counts by the servers' clocks. Otherwise each short-lived process would start it
+    /// again, and none would take over.
+    fn view_overdue_at(&self, factor: u32) -> Option<Instant> {
+        let (delay, first) = (self.takeover_delay.after_wait() * factor, &self.servers[0]);
+        let taken_over = takeover_time(&first.status).unwrap_or_default();
+        let (read_at, age) = first.quarantine_age()?;
+        let after_takeover = end_of_wait((read_at, age.saturating_sub(taken_over)), delay);
+        let last_change = self.servers.iter().map(|it| it.unchanged_since).max()?;
+        let after_change = last_change + self.takeover_delay.backoff * factor;
+        Some(
+            self.deadline_after(delay)?
+                .max(after_takeover)
+                .max(after_change),
+        )
+    }
+
+    /// Appends the age of the first server's quarantine to the `random` part of its next nonce, so
+    /// that followers can count their delay from this takeover.
+    pub(super) fn with_takeover_time(&self, server: usize, random: Nonce) -> Nonce {
+        let is_needed = server == 0 && !self.takeover_delay.initial.is_zero();
+        let Some((read_at, age)) = self.servers[0].quarantine_age().filter(|_| is_needed) else {
+            return random;
+        };
+        let age = age + self.observed_at.saturating_since(read_at);
+        format!("{random}{TAKEOVER_SEPARATOR}{}", age.as_millis()).into()
     }
 
     /// Returns true if the new status of the `first` server shows another leader, and the wait may
@@ -118,4 +148,11 @@ impl Bootstrap {
             && self.servers.iter().all(Server::is_quarantined)
             && self.wait_deadline().is_none_or(|due| due <= now)
     }
+}
+
+/// Reads what [`Bootstrap::with_takeover_time`] has appended.
+fn takeover_time(status: &NodeStatus) -> Option<Duration> {
+    let (random, _record) = status.nonce.as_deref()?.split_once('~')?;
+    let (_, millis) = random.split_once(TAKEOVER_SEPARATOR)?;
+    millis.parse().ok().map(Duration::from_millis)
 }

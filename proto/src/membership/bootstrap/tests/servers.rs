@@ -7,6 +7,7 @@ pub(super) struct Servers {
     pub(super) data_ages: Vec<Option<Duration>>,
     pub(super) clocks: Vec<Duration>,
     pub(super) now: Instant,
+    pub(super) round_trip: Duration,
     nonces: u32,
 }
 
@@ -17,6 +18,7 @@ impl Servers {
             data_ages: vec![None; count],
             clocks: vec![TODAY; count],
             now: Instant::from_nanos(1),
+            round_trip: Duration::ZERO,
             nonces: 0,
         }
     }
@@ -50,7 +52,7 @@ impl Servers {
             }
         });
         let reports = reports.collect();
-        bootstrap.observe(self.now, self.now, TODAY, reports);
+        bootstrap.observe(self.now - self.round_trip, self.now, TODAY, reports);
     }
 
     /// Runs up to the next wait or the end.

@@ -56,3 +56,29 @@ fn the_delay_doubles_with_every_takeover_up_to_a_limit() {
         assert_eq!(servers.run(&mut deposed), Step::Wait(overdue));
     }
 }
+
+#[test]
+fn a_new_process_continues_the_delay_for_a_distant_leader() {
+    let mut servers = Servers::new(2);
+    let goal = Goal::restart(&servers.lose(first(2, 30)), secs(30));
+    servers.interrupt(goal.clone());
+    servers.now = servers.now + secs(60);
+    let distant_delay = |servers: &mut Servers| {
+        servers.round_trip = Duration::from_millis(200);
+        let Step::Wait(overdue) = servers.interrupt(goal.clone()) else {
+            panic!("a new process follows");
+        };
+        servers.round_trip = Duration::ZERO;
+        overdue.saturating_since(servers.now)
+    };
+    assert_eq!(distant_delay(&mut servers), TAKEOVER_DELAY);
+
+    let mut leader = servers.begin(goal.clone());
+    servers.run(&mut leader);
+    servers.now = servers.now + TAKEOVER_DELAY;
+    assert!(matches!(servers.run(&mut leader), Step::Adopt(_)));
+    for left in [secs(4), secs(2), TAKEOVER_DELAY] {
+        assert_eq!(distant_delay(&mut servers), left);
+        servers.now = servers.now + secs(2);
+    }
+}
