@@ -29,6 +29,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before a check. A server that cannot be stopped restarts the wait at every check.
 const MIN_CHECK_PAUSE: Duration = Duration::from_millis(50);
 
+/// How long to wait for new connections before the last observation.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Selects the former primaries to quarantine.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stop {
@@ -105,13 +108,17 @@ impl<'a> FailoverWatch<'a> {
         registry: &NodeRegistry,
     ) -> Result<(), Error> {
         let now = clock::now();
-        for server in self.servers {
-            server.node.reconnect_if_older(now);
-        }
+        let replaced = self
+            .servers
+            .iter()
+            .filter(|it| it.node.reconnect_if_older(now));
+        let reconnects = join_all(replaced.map(|it| it.node.reconnected(now, false)));
         if self.check(bootstrap, Stop::All).await {
             // With `on_data_loss = "continue"`, no wait separates this check from the next.
             clock::sleep_until(clock::now() + MIN_CHECK_PAUSE).await;
         }
+        // A distant server's handshake would use up the timeout of the next request.
+        clock::within(Some(now + RECONNECT_TIMEOUT), reconnects).await;
         // C11: a configured address that bypasses the view's sentinels stays with the former primary.
         if let Some(view) = bootstrap.known_view()
             && view.members().any(|it| names_sentinels(&it.address))

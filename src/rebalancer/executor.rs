@@ -126,6 +126,25 @@ impl<'a> Executor<'a> {
         self
     }
 
+    /// Polls the nodes. One that the caller waits for gets the full timeout, because it may only be
+    /// more distant than the majority.
+    async fn poll<'h>(&self, handles: &'h [NodeHandle], view: &View) -> ClusterSnapshot<'h> {
+        let snapshot = ClusterSnapshot::poll_for_successor(handles, view).await;
+        let is_awaited = |name: &str| self.is_readmitting_all || self.awaited.contains(name);
+        let is_current = snapshot
+            .newest()
+            .is_none_or(|it| it.epoch <= view.id().epoch);
+        if is_current
+            && snapshot
+                .silent()
+                .iter()
+                .any(|it| it.is_timeout() && is_awaited(&it.node))
+        {
+            return ClusterSnapshot::poll_all(handles).await;
+        }
+        snapshot
+    }
+
     pub(crate) async fn run(
         mut self,
         mut progress: impl FnMut(&Progress),
@@ -133,7 +152,7 @@ impl<'a> Executor<'a> {
         loop {
             self.rebalancer.leases.lifecycle().check()?;
             let (view, handles) = (Arc::clone(self.transition.view()), self.all_handles()?);
-            let snapshot = ClusterSnapshot::poll_for_successor(&handles, &view).await;
+            let snapshot = self.poll(&handles, &view).await;
             if let Some(newer) = snapshot.successor(&view).await {
                 self.follow(newer, &handles)?;
                 continue;

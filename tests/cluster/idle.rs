@@ -8,8 +8,6 @@ use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, ms};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::lifecycle::{delay_answers, status};
-
 const ROUTERS: usize = 50;
 
 /// The longest ttl, by default: for that long, a node that lost its data grants nothing.
@@ -34,7 +32,7 @@ async fn requests(cluster: &Cluster) -> u64 {
     asked(cluster) - before
 }
 
-async fn routers(cluster: &Cluster) -> Vec<Router> {
+pub(crate) async fn routers(cluster: &Cluster) -> Vec<Router> {
     let mut routers = Vec::new();
     for _ in 0..ROUTERS {
         routers.push(cluster.router(1).await);
@@ -115,26 +113,6 @@ async fn a_waiter_is_served_once_earlier_locks_have_expired() {
             took <= with_drift_margin(SPAN + view_lease) + 3 * ms(1_000),
             "{lost} of {nodes}: {took:?}"
         );
-    }
-}
-
-#[tokio::test(start_paused = true)]
-#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
-async fn many_routers_bootstrap_distant_servers_in_one_wait() {
-    for (nodes, lost, delay) in [(2, 1, 300), (3, 2, 300), (3, 3, 400), (9, 5, 150)] {
-        let mut cluster = Cluster::start(Arm::Memory, nodes);
-        let routers = routers(&cluster).await;
-        let before = routers[0].view();
-        cluster.nodes.iter_mut().take(lost).for_each(TestNode::wipe);
-        delay_answers(&cluster, ms(delay));
-        // Less than two waits.
-        sleep(2 * SPAN + before.view_lease()).await;
-        delay_answers(&cluster, Duration::ZERO);
-        let view = routers[0].view().id();
-        assert_ne!(view, before.id(), "{lost} of {nodes}");
-        for node in &cluster.nodes {
-            assert_eq!(status(node).await.served(), Some(view), "{lost} of {nodes}");
-        }
     }
 }
 

@@ -9,6 +9,7 @@
 )]
 
 mod deployments;
+mod distant_servers;
 mod first_start;
 mod idle;
 mod labels;

@@ -1,0 +1,67 @@
+//! Recovery of servers whose replies take hundreds of milliseconds.
+
+use std::time::Duration;
+
+use ringlock::Router;
+use ringlock_test_support::proxy::Proxy;
+use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, ms};
+use tokio::time::{sleep, timeout};
+
+use crate::idle::routers;
+use crate::lifecycle::{delay_answers, status};
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn many_routers_bootstrap_distant_servers_in_one_wait() {
+    for (nodes, lost, delay) in [(2, 1, 300), (3, 2, 300), (3, 3, 400), (9, 5, 150)] {
+        let mut cluster = Cluster::start(Arm::Memory, nodes);
+        let routers = routers(&cluster).await;
+        let before = routers[0].view();
+        cluster.nodes.iter_mut().take(lost).for_each(TestNode::wipe);
+        delay_answers(&cluster, ms(delay));
+        // Less than two waits.
+        sleep(2 * before.longest_ttl() + before.view_lease()).await;
+        delay_answers(&cluster, Duration::ZERO);
+        let view = routers[0].view().id();
+        assert_ne!(view, before.id(), "{lost} of {nodes}");
+        for node in &cluster.nodes {
+            assert_eq!(status(node).await.served(), Some(view), "{lost} of {nodes}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_bootstrap_waits_for_a_slow_reconnect() {
+    let server = RedisServer::start();
+    let proxy = Proxy::start(server.socket(), ms(280));
+    let builder = Router::builder()
+        .node("a", proxy.url())
+        .configure(|config| {
+            (config.router.ttl, config.router.max_ttl) = (ms(1_000), ms(1_000));
+            config.router.connect_timeout = ms(20_000);
+        });
+    let connected = timeout(ms(40_000), builder.connect()).await;
+    connected.expect("the bootstrap ends").unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn readmit_waits_for_a_node_that_replies_long_after_the_majority() {
+    for names in [None, Some("c".to_owned())] {
+        let mut cluster = Cluster::start(Arm::Memory, 3);
+        let router = cluster.router(1).await;
+        cluster.nodes[2].wipe();
+        let TestNode::Memory(distant) = &cluster.nodes[2] else {
+            unreachable!("the arm has no servers")
+        };
+        distant.set_delay(ms(400));
+        router
+            .rebalancer()
+            .readmit(names.clone(), |_| {})
+            .await
+            .unwrap();
+        distant.set_delay(Duration::ZERO);
+        let served = status(&cluster.nodes[2]).await.served();
+        assert_eq!(served, Some(router.view().id()), "{names:?}");
+    }
+}
