@@ -32,7 +32,7 @@ const TEMPLATES: &str = "\
     GETDEL @s; GETEX @s PERSIST; APPEND @s x; STRLEN @s; GETRANGE @s 1 2; MGET @s @m @n; MSET @s 1 @m 2; \
     INCR @n; INCRBY @n 77; DECRBY @m 9223372036854775807; INCRBYFLOAT @m 0.1; SETBIT @s 9 1; \
     BITFIELD @m INCRBY u8 0 200; BITOP NOT @m @s; LCS @s @n IDX; LCS @s @n; STRALGO LCS IDX KEYS @s @n; DELIFEQ @s text; \
-    DEL @l; DEL @s @m; UNLINK @h; EXISTS @s @m; TYPE @z; EXPIRE @s 9999; EXPIRE @s 0; EXPIRE @n 99999 GT; \
+    DEL @l; DEL @s @m; UNLINK @h; EXISTS @s @m; TYPE @z; EXPIRE @s 9999; EXPIRE @s 0; EXPIREAT @n 9999999999 GT; \
     PERSIST @n; RENAME @s @m; COPY @l @m; OBJECT REFCOUNT @l; OBJECT NONSENSE @l; TOUCH @s; \
     RPUSH @l c; LPUSH @l d; LPOP @l; RPOP @l 5; LRANGE @l 0 -1; LMOVE @l @m LEFT RIGHT; LSET @l 7 x; \
     LTRIM @l 1 0; LPOS @l b; LMPOP 2 @m @l LEFT; SORT @l ALPHA STORE @m; \
