@@ -338,7 +338,7 @@ impl Bootstrap {
         let is_due = self
             .wait_deadline()
             .is_some_and(|due| due <= self.observed_at);
-        let contested = self.contested_node().filter(|_| is_due);
+        let contested = if is_due { self.contested_node() } else { None };
         let servers = self.servers.iter().enumerate();
         servers
             .filter(|(_, server)| !server.is_claimed(required))

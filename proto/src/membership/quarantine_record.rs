@@ -7,7 +7,7 @@
 //! ignore it:
 //!
 //! ```text
-//! RANDOM~EPOCH~WAIT_MS~MEMBERS~NODE~SKIPPED_MS[~force][-new]
+//! RANDOM[+TAKEOVER_MS]~EPOCH~WAIT_MS~MEMBERS~NODE~SKIPPED_MS[~force][-new]
 //! ```
 
 use std::time::Duration;
@@ -189,6 +189,18 @@ impl QuarantineRecord {
 pub fn is_for_new_cluster(status: &NodeStatus) -> bool {
     let nonce = status.nonce.as_deref();
     status.serving.is_none() && nonce.is_some_and(|nonce| nonce.ends_with(NEW_CLUSTER))
+}
+
+/// Appends the `age` of a quarantine that is being taken over to the `random` part of a nonce (T7).
+pub(super) fn append_takeover_time(random: &str, age: Duration) -> Nonce {
+    format!("{random}+{}", age.as_millis()).into()
+}
+
+/// Returns the age of the server's quarantine at its last takeover, if the nonce shows it.
+pub(super) fn takeover_time(status: &NodeStatus) -> Option<Duration> {
+    let (random, _record) = status.nonce.as_deref()?.split_once('~')?;
+    let (_, millis) = random.split_once('+')?;
+    millis.parse().ok().map(Duration::from_millis)
 }
 
 /// Returns the nonce for a node that joins the view of `epoch`. `fresh` must never have been used.

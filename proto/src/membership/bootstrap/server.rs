@@ -125,8 +125,7 @@ impl Server {
         if !(self.must_restart_wait && self.is_quarantined()) {
             return skipped_time(&self.status);
         }
-        let (_, history) = self.history?;
-        Some(history.prior.quarantined_for.unwrap_or_default())
+        self.quarantine_age().map(|(_, age)| age)
     }
 
     /// Returns true if `status` shows a view that the server did not have before.

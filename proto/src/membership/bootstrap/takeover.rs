@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use super::server::{Server, end_of_wait};
 use super::{Bootstrap, Step};
-use crate::membership::quarantine_record::{Requirements, is_outdated};
+use crate::membership::quarantine_record::{
+    Requirements, append_takeover_time, is_outdated, takeover_time,
+};
 use crate::node::message::{NodeStatus, Nonce};
 use crate::time::Instant;
 
@@ -19,8 +21,8 @@ const EXPECTED_ROUND_TRIP: Duration = Duration::from_millis(25);
 /// Limits the growth of the delay, and so the extra pause if a leader has really exited.
 const MAX_DELAY_FACTOR: u32 = 16;
 
-/// Precedes the time of a takeover in the first server's nonce.
-const TAKEOVER_SEPARATOR: char = '+';
+/// The most round trips that an earlier version needs from its last quarantine to its view.
+const EARLIER_VERSION_ROUND_TRIPS: u32 = 6;
 
 /// How late a leader may be before this process takes over.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -55,6 +57,10 @@ impl TakeoverDelay {
         self.limited(self.backoff.mul_f64(slowdown.max(1.0)))
     }
 
+    fn for_earlier_version(&self) -> Duration {
+        self.initial + self.limited(self.round_trip * EARLIER_VERSION_ROUND_TRIPS)
+    }
+
     fn limited(&self, delay: Duration) -> Duration {
         delay.min(self.initial * MAX_DELAY_FACTOR)
     }
@@ -83,10 +89,37 @@ impl Bootstrap {
             .servers
             .iter()
             .any(|it| it.is_own() && it.needs_history());
-        if first.is_own() || has_begun || !has_leader || must_restart {
+        if first.is_own() || has_begun || must_restart {
+            None
+        } else if has_leader {
+            self.wait_for_leader()
+        } else {
+            self.wait_for_earlier_version()
+        }
+    }
+
+    /// Returns the step that lets a leader of an earlier version send its view. Such a leader stores
+    /// no record and waits only for `max_ttl`. After that time it would respond to every takeover
+    /// with one of its own, so on distant servers neither process would finish.
+    fn wait_for_earlier_version(&self) -> Option<Step> {
+        if self.servers[0].record().is_some() || !self.servers.iter().all(Server::is_quarantined) {
             return None;
         }
-        self.wait_for_leader()
+        let Some(own_due) = self.wait_deadline() else {
+            return Some(Step::Observe);
+        };
+        let ages = self.servers.iter().filter_map(Server::quarantine_age);
+        let ends = ages.map(|age| end_of_wait(age, self.goal.topology.max_ttl()));
+        let due = ends.max()?.min(own_due);
+        let overdue = self.last_change()? + self.takeover_delay.for_earlier_version();
+        (due..overdue)
+            .contains(&self.observed_at)
+            .then_some(Step::Wait(overdue))
+    }
+
+    /// Returns when this process last saw a server's status change.
+    fn last_change(&self) -> Option<Instant> {
+        self.servers.iter().map(|it| it.unchanged_since).max()
     }
 
     /// Returns the step that waits for the leader. `None` if the leader is overdue.
@@ -121,8 +154,7 @@ impl Bootstrap {
         let taken_over = takeover_time(&first.status).unwrap_or_default();
         let (read_at, age) = first.quarantine_age()?;
         let after_takeover = end_of_wait((read_at, age.saturating_sub(taken_over)), delay);
-        let last_change = self.servers.iter().map(|it| it.unchanged_since).max()?;
-        let after_change = last_change + self.takeover_delay.backoff * factor;
+        let after_change = self.last_change()? + self.takeover_delay.backoff * factor;
         Some(
             self.deadline_after(delay)?
                 .max(after_takeover)
@@ -137,8 +169,7 @@ impl Bootstrap {
         let Some((read_at, age)) = self.servers[0].quarantine_age().filter(|_| is_needed) else {
             return random;
         };
-        let age = age + self.observed_at.saturating_since(read_at);
-        format!("{random}{TAKEOVER_SEPARATOR}{}", age.as_millis()).into()
+        append_takeover_time(&random, age + self.observed_at.saturating_since(read_at))
     }
 
     /// Returns true if the new status of the `first` server shows another leader, and the wait may
@@ -148,11 +179,4 @@ impl Bootstrap {
             && self.servers.iter().all(Server::is_quarantined)
             && self.wait_deadline().is_none_or(|due| due <= now)
     }
-}
-
-/// Reads what [`Bootstrap::with_takeover_time`] has appended.
-fn takeover_time(status: &NodeStatus) -> Option<Duration> {
-    let (random, _record) = status.nonce.as_deref()?.split_once('~')?;
-    let (_, millis) = random.split_once(TAKEOVER_SEPARATOR)?;
-    millis.parse().ok().map(Duration::from_millis)
 }
