@@ -85,23 +85,15 @@ async fn a_follower_quarantines_a_changed_member_when_its_leader_has_died() {
         let nonce = record(first).unwrap().to_nonce("leader");
         refusing::run(first, &["HSET", "ringlock!m", "nonce", &nonce]);
         // The router reads the new nonce and then the history, in three scripts.
-        let before = script_calls(first);
-        until("the router follows", || script_calls(first) > before + 3);
+        let before = first.call_count("evalsha");
+        until("the router follows", || {
+            first.call_count("evalsha") > before + 3
+        });
         refusing::run(last, change);
         until(&format!("c is quarantined again after {change:?}"), || {
             shows_cluster(last)
         });
     }
-}
-
-fn script_calls(server: &RedisServer) -> u64 {
-    let mut info = redis::cmd("INFO");
-    let stats: String = info
-        .arg("commandstats")
-        .query(&mut server.client())
-        .unwrap();
-    let (_, calls) = stats.split_once("cmdstat_evalsha:calls=").unwrap();
-    calls.split(',').next().unwrap().parse().unwrap()
 }
 
 async fn assert_member_is_quarantined_after(change: &[&str]) {

@@ -555,17 +555,6 @@ async fn durable_servers_are_no_exception() {
     }
 }
 
-/// How often a command was called.
-fn calls(server: &RedisServer, command: &str) -> u64 {
-    let reported = fact(server, "commandstats", &format!("cmdstat_{command}"));
-    let calls = reported
-        .strip_prefix("calls=")
-        .and_then(|reported| reported.split(',').next());
-    calls
-        .and_then(|calls| calls.parse().ok())
-        .expect("a number")
-}
-
 /// A check is three commands. With pushes there is at most one every 50 ms;
 /// without, two commands, or three, follow each batch.
 #[tokio::test]
@@ -576,7 +565,7 @@ async fn identity_check_cost_is_bounded() {
             run(&server, &["ACL", "SETUSER", "default", "-client"]);
         }
         let node = serving(&server.url(), RedisOptions::default()).await;
-        let (mut pairs, before) = (0, calls(&server, "info"));
+        let (mut pairs, before) = (0, server.call_count("info"));
         let begun = std::time::Instant::now();
         while begun.elapsed() < ms(600) {
             assert!(is_granted(&ask(&node, acquire("k", 1), LONG).await));
@@ -585,7 +574,7 @@ async fn identity_check_cost_is_bounded() {
             pairs += 1;
         }
         // Without the INFO of this count.
-        let checks = calls(&server, "info") - before - 1;
+        let checks = server.call_count("info") - before - 1;
         let spans = begun.elapsed().as_millis() as u64 / 50 + 1;
         println!(
             "{reported:?}: {pairs} pairs, {checks} INFO in {:?}",

@@ -248,6 +248,19 @@ impl RedisServer {
         let client = redis::Client::open(self.admin_url()).expect("a client");
         client.get_connection().expect("a connection")
     }
+
+    /// Returns how often the server has run `command`. Panics if it never has.
+    pub fn call_count(&self, command: &str) -> u64 {
+        let stats: redis::InfoDict = redis::cmd("INFO")
+            .arg("commandstats")
+            .query(&mut self.client())
+            .expect("INFO");
+        let line: String = stats
+            .get(&format!("cmdstat_{command}"))
+            .expect("a command that has run");
+        let calls = line.split(['=', ',']).nth(1);
+        calls.and_then(|it| it.parse().ok()).expect("a number")
+    }
 }
 
 /// The URL of a server or proxy on this Unix socket.
