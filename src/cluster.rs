@@ -20,6 +20,7 @@ pub(crate) mod recheck;
 pub(crate) mod reconciler;
 pub(crate) mod refresh;
 pub(crate) mod registry;
+mod reply_time;
 mod restart;
 mod restart_task;
 pub(crate) mod snapshot;

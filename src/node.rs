@@ -392,13 +392,27 @@ const STALLED_RUNTIME_MARGIN: Duration = Duration::from_millis(250);
 ///
 /// Cancel safe: dropping the call leaves the request in flight.
 pub(crate) async fn call(node: &dyn Node, request: Request, deadline: Instant) -> Answer {
-    let slot = Arc::new(Mailbox::default());
+    call_and_inspect(node, request, deadline, |_| {}).await
+}
+
+/// Like [`call`], but also passes the node's answer to `inspect`, even if the call has been dropped.
+/// `inspect` must be quick and must not block.
+pub(crate) async fn call_and_inspect(
+    node: &dyn Node,
+    request: Request,
+    deadline: Instant,
+    inspect: impl Fn(&Answer) + Send + Sync + 'static,
+) -> Answer {
+    let mailbox = Arc::new(Mailbox {
+        slot: Mutex::default(),
+        inspect,
+    });
     node.submit(
         request,
         deadline,
-        ReplyTo::new(Arc::clone(&slot) as Arc<dyn Sink>, 0),
+        ReplyTo::new(Arc::clone(&mailbox) as Arc<dyn Sink>, 0),
     );
-    let answer = std::future::poll_fn(|context| slot.poll(context));
+    let answer = std::future::poll_fn(|context| mailbox.poll(context));
     let answer = StallAwareTimeout::until(deadline.max(clock::now()) + STALLED_RUNTIME_MARGIN)
         .limit(answer)
         .await;
@@ -408,12 +422,14 @@ pub(crate) async fn call(node: &dyn Node, request: Request, deadline: Instant) -
     })
 }
 
-#[derive(Default)]
-struct Mailbox(Mutex<(Option<Answer>, Option<std::task::Waker>)>);
+struct Mailbox<F> {
+    slot: Mutex<(Option<Answer>, Option<std::task::Waker>)>,
+    inspect: F,
+}
 
-impl Mailbox {
+impl<F> Mailbox<F> {
     fn poll(&self, context: &Context<'_>) -> Poll<Answer> {
-        let mut slot = self.0.lock();
+        let mut slot = self.slot.lock();
         if let Some(answer) = slot.0.take() {
             return Poll::Ready(answer);
         }
@@ -422,9 +438,10 @@ impl Mailbox {
     }
 }
 
-impl Sink for Mailbox {
+impl<F: Fn(&Answer) + Send + Sync> Sink for Mailbox<F> {
     fn accept(self: Arc<Self>, _: u32, answer: Answer) {
-        let mut slot = self.0.lock();
+        (self.inspect)(&answer);
+        let mut slot = self.slot.lock();
         slot.0 = Some(answer);
         let waker = slot.1.take();
         drop(slot);

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 
 use crate::clock;
 use crate::cluster::documents;
-use crate::cluster::fan_out::send_all;
+use crate::cluster::fan_out::{HANDSHAKE_TIMEOUT, send_all};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
@@ -28,9 +28,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The pause before a check. A server that cannot be stopped restarts the wait at every check.
 const MIN_CHECK_PAUSE: Duration = Duration::from_millis(50);
-
-/// How long to wait for new connections before the last observation.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Selects the former primaries to quarantine.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -108,17 +105,18 @@ impl<'a> FailoverWatch<'a> {
         registry: &NodeRegistry,
     ) -> Result<(), Error> {
         let now = clock::now();
-        let replaced = self
-            .servers
-            .iter()
-            .filter(|it| it.node.reconnect_if_older(now));
-        let reconnects = join_all(replaced.map(|it| it.node.reconnected(now, false)));
+        let mut reconnects = Vec::new();
+        for server in self.servers {
+            if server.node.reconnect_if_older(now) {
+                reconnects.push(server.node.reconnected(now, false));
+            }
+        }
         if self.check(bootstrap, Stop::All).await {
             // With `on_data_loss = "continue"`, no wait separates this check from the next.
             clock::sleep_until(clock::now() + MIN_CHECK_PAUSE).await;
         }
         // A distant server's handshake would use up the timeout of the next request.
-        clock::within(Some(now + RECONNECT_TIMEOUT), reconnects).await;
+        clock::within(Some(now + HANDSHAKE_TIMEOUT), join_all(reconnects)).await;
         // C11: a configured address that bypasses the view's sentinels stays with the former primary.
         if let Some(view) = bootstrap.known_view()
             && view.members().any(|it| names_sentinels(&it.address))
@@ -142,8 +140,7 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
     let handles = members.iter().zip(&searches).flat_map(|(member, found)| {
         found.running.iter().map(|node| NodeHandle {
             name: node.address().into(),
-            node: Arc::clone(node),
-            ..member.clone()
+            ..member.clone().with_node(Arc::clone(node))
         })
     });
     let former: Vec<NodeHandle> = handles.collect();

@@ -14,6 +14,9 @@ use crate::proto::quorum::majority;
 /// How long a node may take to reply.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long to wait for a new connection to a distant node, which takes several round trips.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Sends `request(index)` to every node, in parallel.
 pub(crate) async fn ask_all(
     handles: &[NodeHandle],
@@ -30,20 +33,35 @@ pub(crate) async fn send_all(
     gather(requests.into_iter().collect(), |_| STEP_TIMEOUT).await
 }
 
-/// Sends each node its request. Once a majority has replied, waits for the rest no longer than the
-/// smallest `grace` of any reply.
+/// Sends each node its request. Once a majority has replied, the rest get their usual reply time
+/// plus the smallest `grace` of any reply. A `grace` of zero does not wait for them at all.
 pub(super) async fn gather(
     requests: Vec<(NodeHandle, Request)>,
     grace: impl Fn(&Answer) -> Duration,
 ) -> Vec<Answer> {
-    let deadline = clock::now() + STEP_TIMEOUT;
+    let sent_at = clock::now();
+    let mut expected: Vec<_> = requests
+        .iter()
+        .map(|(handle, _)| Some(sent_at + handle.reply_time.get()))
+        .collect();
+    let deadline = sent_at + STEP_TIMEOUT;
     let silent = || Err(NodeError::new(NodeErrorKind::Timeout, "no answer yet"));
     let mut answers: Vec<Answer> = requests.iter().map(|_| silent()).collect();
     let enough = majority(requests.len());
     let calls = requests.into_iter().enumerate();
     let mut calls: FuturesUnordered<_> = calls
         .map(|(index, (handle, request))| async move {
-            (index, node::call(&*handle.node, request, deadline).await)
+            let NodeHandle {
+                node, reply_time, ..
+            } = handle;
+            // A reply that is too late for this call must still count for the next one.
+            let record = move |answer: &Answer| {
+                reply_time.record(answer, clock::now().saturating_since(sent_at));
+            };
+            (
+                index,
+                node::call_and_inspect(&*node, request, deadline, record).await,
+            )
         })
         .collect();
     let mut timeout = StallAwareTimeout::until(deadline);
@@ -51,9 +69,11 @@ pub(super) async fn gather(
     while let Some(Some((index, answer))) = timeout.limit(calls.next()).await {
         answered += usize::from(answer.is_ok());
         left = left.min(grace(&answer));
-        answers[index] = answer;
+        (answers[index], expected[index]) = (answer, None);
         if answered >= enough {
-            timeout.shorten_to(left);
+            let slowest = expected.iter().flatten().max().filter(|_| !left.is_zero());
+            let usual = slowest.map_or(Duration::ZERO, |at| at.saturating_since(clock::now()));
+            timeout.shorten_to(usual + left);
         }
     }
     answers

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use crate::clock;
 use crate::cluster::refresh::RefreshSignal;
+use crate::cluster::reply_time::ReplyTime;
 use crate::error::{Cause, Error, KeptOut, NodeCause};
 use crate::node::{Node, ReplyTimeout, ReplyTo};
 use crate::proto::confirmation::Confirmations;
@@ -32,9 +33,19 @@ pub(crate) struct NodeHandle {
     pub(crate) name: Arc<str>,
     pub(crate) node: Arc<dyn Node>,
     pub(crate) meter: NodeMeter,
+    pub(super) reply_time: ReplyTime,
 }
 
 impl NodeHandle {
+    /// Returns a handle with the same name and metrics that leads to another server.
+    pub(super) fn with_node(self, node: Arc<dyn Node>) -> Self {
+        Self {
+            node,
+            reply_time: ReplyTime::default(),
+            ..self
+        }
+    }
+
     /// Sends a lock request, and counts it in the node's metrics.
     #[inline]
     pub(crate) fn ask(&self, request: Request, deadline: Instant, reply: ReplyTo) {

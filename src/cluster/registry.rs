@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use crate::cluster::alias::AliasedNode;
 use crate::cluster::nodes::NodeHandle;
+use crate::cluster::reply_time::ReplyTime;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, RouterConfig, expand_variables};
 use crate::node::{MemoryNode, Node};
@@ -70,6 +71,7 @@ impl Contents {
 struct KnownNode {
     node: Arc<dyn Node>,
     meter: NodeMeter,
+    reply_time: ReplyTime,
     /// The node's address in the newest view; `None` before a view has named it.
     address: Option<String>,
     /// Whether the caller provided the node. Such a node is never recreated or dropped.
@@ -91,6 +93,7 @@ impl NodeRegistry {
         let known = |name: &str, node, is_given| KnownNode {
             node,
             meter: NodeMeter::new(name),
+            reply_time: ReplyTime::default(),
             address: None,
             is_given,
             aliased: None,
@@ -212,10 +215,11 @@ impl NodeRegistry {
     pub(crate) fn rejected_alias(&self, name: &str) -> Option<NodeHandle> {
         let contents = self.0.lock();
         let known = contents.known.get(name)?;
-        Some(NodeHandle {
-            node: known.aliased.as_ref()?.rejected_alias()?,
-            ..known.handle(name)
-        })
+        Some(
+            known
+                .handle(name)
+                .with_node(known.aliased.as_ref()?.rejected_alias()?),
+        )
     }
 
     /// Returns a connection to the configured URL of each member of `view` that the router reaches
@@ -231,10 +235,11 @@ impl NodeRegistry {
                 let mut entry = entry.clone().durable(false);
                 // The connection labels events and metrics by name.
                 entry.name += " (configured url)";
-                known.at_unused_url = Some(NodeHandle {
-                    node: create_node(config, &entry).ok()?,
-                    ..known.handle(name)
-                });
+                known.at_unused_url = Some(
+                    known
+                        .handle(name)
+                        .with_node(create_node(config, &entry).ok()?),
+                );
             }
             known.at_unused_url.clone()
         };
@@ -322,6 +327,7 @@ impl NodeRegistry {
         let known = KnownNode {
             node: create_node(config, &node)?,
             meter: NodeMeter::new(name),
+            reply_time: ReplyTime::default(),
             address: Some(address.into()),
             is_given: false,
             aliased: None,
@@ -356,6 +362,7 @@ impl NodeRegistry {
             address: Some(made.address()),
             node: made,
             meter: NodeMeter::new(&node.name),
+            reply_time: ReplyTime::default(),
             is_given: false,
             aliased: None,
             at_unused_url: None,
@@ -379,10 +386,7 @@ impl NodeRegistry {
         };
         // C9: the server may be a copy, which must not be restamped.
         let node = create_node(config, &config.reach_at(name, address).durable(false))?;
-        Ok(Some(NodeHandle {
-            node,
-            ..known.handle(name)
-        }))
+        Ok(Some(known.handle(name).with_node(node)))
     }
 
     /// Drops the nodes that neither `view` nor the configuration names. A node
@@ -425,6 +429,7 @@ impl KnownNode {
             name: name.into(),
             node: Arc::clone(&self.node),
             meter: self.meter.clone(),
+            reply_time: self.reply_time.clone(),
         }
     }
 }

@@ -28,8 +28,8 @@ use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
-/// How long to wait for the remaining nodes once a majority has replied. This keeps a hung node
-/// from delaying the check of a working cluster.
+/// How much later than usual the remaining nodes may reply once a majority has. This keeps a hung
+/// node from delaying the check of a working cluster.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Returns the served view from a STATUS reply.

@@ -44,11 +44,6 @@ impl NodeCause {
         matches!(&self.cause, Cause::Failed(error) if error.kind() == NodeErrorKind::Evicting)
     }
 
-    /// Returns true if the node has not replied in time.
-    pub(crate) fn is_timeout(&self) -> bool {
-        matches!(&self.cause, Cause::Failed(error) if error.kind() == NodeErrorKind::Timeout)
-    }
-
     /// Returns true if the node's server is a replica.
     pub(crate) fn is_replica(&self) -> bool {
         matches!(&self.cause, Cause::Failed(error) if error.is_replica())

@@ -8,7 +8,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::driver::{self, Former};
-use crate::cluster::fan_out::send_all;
+use crate::cluster::fan_out::{HANDSHAKE_TIMEOUT, send_all};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
@@ -126,25 +126,6 @@ impl<'a> Executor<'a> {
         self
     }
 
-    /// Polls the nodes. One that the caller waits for gets the full timeout, because it may only be
-    /// more distant than the majority.
-    async fn poll<'h>(&self, handles: &'h [NodeHandle], view: &View) -> ClusterSnapshot<'h> {
-        let snapshot = ClusterSnapshot::poll_for_successor(handles, view).await;
-        let is_awaited = |name: &str| self.is_readmitting_all || self.awaited.contains(name);
-        let is_current = snapshot
-            .newest()
-            .is_none_or(|it| it.epoch <= view.id().epoch);
-        if is_current
-            && snapshot
-                .silent()
-                .iter()
-                .any(|it| it.is_timeout() && is_awaited(&it.node))
-        {
-            return ClusterSnapshot::poll_all(handles).await;
-        }
-        snapshot
-    }
-
     pub(crate) async fn run(
         mut self,
         mut progress: impl FnMut(&Progress),
@@ -152,7 +133,7 @@ impl<'a> Executor<'a> {
         loop {
             self.rebalancer.leases.lifecycle().check()?;
             let (view, handles) = (Arc::clone(self.transition.view()), self.all_handles()?);
-            let snapshot = self.poll(&handles, &view).await;
+            let snapshot = ClusterSnapshot::poll_for_successor(&handles, &view).await;
             if let Some(newer) = snapshot.successor(&view).await {
                 self.follow(newer, &handles)?;
                 continue;
@@ -343,8 +324,12 @@ impl<'a> Executor<'a> {
                 .any(|(it, _)| it == name)
         };
         let mut missing = self.transition.members_not_serving();
-        missing.retain(|(name, _)| {
-            self.awaited.contains(name) || self.is_readmitting_all && is_pending(name)
+        // A router connects without waiting for its most distant members.
+        let may_be_connecting = clock::now() < self.begun + HANDSHAKE_TIMEOUT;
+        missing.retain(|(name, obstacle)| {
+            let is_expected =
+                is_pending(name) || may_be_connecting && *obstacle == Obstacle::Silent;
+            self.awaited.contains(name) || self.is_readmitting_all && is_expected
         });
         missing
     }

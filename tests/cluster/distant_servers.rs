@@ -48,20 +48,39 @@ async fn a_bootstrap_waits_for_a_slow_reconnect() {
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn readmit_waits_for_a_node_that_replies_long_after_the_majority() {
     for names in [None, Some("c".to_owned())] {
-        let mut cluster = Cluster::start(Arm::Memory, 3);
-        let router = cluster.router(1).await;
-        cluster.nodes[2].wipe();
-        let TestNode::Memory(distant) = &cluster.nodes[2] else {
-            unreachable!("the arm has no servers")
-        };
-        distant.set_delay(ms(400));
+        let (cluster, router) = lose_distant_node(ms(400)).await;
         router
             .rebalancer()
             .readmit(names.clone(), |_| {})
             .await
             .unwrap();
-        distant.set_delay(Duration::ZERO);
+        delay_answers(&cluster, Duration::ZERO);
         let served = status(&cluster.nodes[2]).await.served();
         assert_eq!(served, Some(router.view().id()), "{names:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_router_readmits_a_node_that_replies_long_after_the_majority() {
+    for delay in [300, 800] {
+        let (cluster, router) = lose_distant_node(ms(delay)).await;
+        let before = router.view();
+        sleep(2 * (before.longest_ttl() + before.view_lease()) + ms(10 * delay)).await;
+        delay_answers(&cluster, Duration::ZERO);
+        let served = status(&cluster.nodes[2]).await.served();
+        assert_eq!(served, Some(router.view().id()), "{delay} ms");
+    }
+}
+
+/// Starts three nodes, of which the last loses its data and then delays its replies.
+async fn lose_distant_node(delay: Duration) -> (Cluster, Router) {
+    let mut cluster = Cluster::start(Arm::Memory, 3);
+    let router = cluster.router(1).await;
+    cluster.nodes[2].wipe();
+    let TestNode::Memory(distant) = &cluster.nodes[2] else {
+        unreachable!("the arm has no servers")
+    };
+    distant.set_delay(delay);
+    (cluster, router)
 }
