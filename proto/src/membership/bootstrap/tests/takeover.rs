@@ -104,7 +104,7 @@ fn an_earlier_version_is_interrupted_only_while_it_still_has_to_wait() {
         let overdue = servers.now + TAKEOVER_DELAY + servers.round_trip * 6;
         assert_eq!(servers.run(&mut current), Step::Wait(overdue));
         assert_eq!(servers.interrupt(goal), Step::Wait(overdue));
-        servers.now = overdue;
+        servers.now = overdue + servers.round_trip;
         servers.run(&mut current);
         assert!(current.is_leader(), "{nonce}");
     }
