@@ -178,6 +178,12 @@ pub trait Node: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(OtherPrimaries::default()))
     }
 
+    /// Completes once the node's first attempt to connect has succeeded or failed.
+    #[doc(hidden)]
+    fn first_attempt_ended(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Replaces a connection that was made before `time`, because the node's address may lead
     /// to another server by now. Returns true if there was such a connection.
     #[doc(hidden)]

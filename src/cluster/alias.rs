@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::fan_out::STEP_TIMEOUT;
+use crate::cluster::fan_out::{STEP_TIMEOUT, await_first_connection};
 use crate::config::{ConfigError, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
 use crate::node::{self, Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Watch};
@@ -175,6 +175,7 @@ impl AliasedNode {
 }
 
 async fn ask_status(node: &dyn Node) -> Result<NodeStatus, NodeErrorKind> {
+    await_first_connection(node).await;
     match node::call(node, Request::Status, clock::now() + STEP_TIMEOUT).await {
         Ok(Reply::Status(status)) => Ok(*status),
         Ok(_) => Err(NodeErrorKind::Protocol),
@@ -258,6 +259,10 @@ impl Node for AliasedNode {
             let (own, direct) = tokio::join!(own, direct.other_primaries());
             own.merge(direct)
         })
+    }
+
+    fn first_attempt_ended(&self) -> BoxFuture<'_, ()> {
+        self.current().first_attempt_ended()
     }
 
     fn reconnect_if_older(&self, time: Instant) -> bool {

@@ -100,7 +100,7 @@ pub(crate) async fn establish(
 
 async fn round(options: &mut ConnectOptions, registry: &NodeRegistry) -> Result<Round, Error> {
     let seeds = registry.seeds();
-    let snapshot = if options.awaits_slow_seeds {
+    let snapshot = if options.awaits_slow_nodes {
         ClusterSnapshot::poll_all(&seeds).await
     } else {
         ClusterSnapshot::poll_seeds(&seeds).await
@@ -213,7 +213,7 @@ async fn join(
         let snapshot = match first_round.take().filter(|it| it.covers_exactly(&handles)) {
             Some(seeds) => seeds,
             None => {
-                members = ClusterSnapshot::poll_for_successor(&handles, &known).await;
+                members = poll_members(options, &handles, &known).await;
                 &members
             }
         };
@@ -258,6 +258,12 @@ async fn join(
         if !snapshot.can_vote(&known) {
             options.remember_member_view(&known, snapshot);
             refuse_moved_members(&known, snapshot, seeds)?;
+            // A bootstrap may be possible once the most distant members have replied.
+            let may_bootstrap = options.init != Init::Never && snapshot.newest().is_some();
+            if may_bootstrap && snapshot.complete().is_none() && !options.awaits_slow_nodes {
+                options.awaits_slow_nodes = true;
+                return Ok(Round::Adapted);
+            }
         }
         let others = NonMembers::new(
             &known,
@@ -272,14 +278,26 @@ async fn join(
     }
 }
 
+async fn poll_members<'h>(
+    options: &ConnectOptions,
+    members: &'h [NodeHandle],
+    known: &View,
+) -> ClusterSnapshot<'h> {
+    if options.awaits_slow_nodes {
+        ClusterSnapshot::poll_all(members).await
+    } else {
+        ClusterSnapshot::poll_for_successor(members, known).await
+    }
+}
+
 /// Returns the result of a round that must not continue because of the `others` (C11, T10).
 fn await_non_members(
     options: &mut ConnectOptions,
     others: &NonMembers,
     seeds: &ClusterSnapshot<'_>,
 ) -> Option<Round> {
-    if !options.awaits_slow_seeds && seeds.silent().iter().any(|it| others.contains(&it.node)) {
-        options.awaits_slow_seeds = true;
+    if !options.awaits_slow_nodes && seeds.silent().iter().any(|it| others.contains(&it.node)) {
+        options.awaits_slow_nodes = true;
         return Some(Round::Adapted);
     }
     // A `force` makes this check later, when it knows which nodes are abandoned.

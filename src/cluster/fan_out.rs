@@ -7,7 +7,7 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::nodes::NodeHandle;
-use crate::node;
+use crate::node::{self, Node};
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::quorum::majority;
 
@@ -15,7 +15,15 @@ use crate::proto::quorum::majority;
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for a new connection to a distant node, which takes several round trips.
-pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Waits while `node` is opening its first connection, which would otherwise use up the timeout of
+/// the next request.
+pub(super) async fn await_first_connection(node: &dyn Node) {
+    StallAwareTimeout::new(HANDSHAKE_TIMEOUT)
+        .limit(node.first_attempt_ended())
+        .await;
+}
 
 /// Sends `request(index)` to every node, in parallel.
 pub(crate) async fn ask_all(

@@ -32,8 +32,8 @@ pub(crate) struct ConnectOptions {
     pub(crate) remembered: Option<View>,
     /// The latest view under each cluster name that an unfinished connect has found on a member.
     pub(crate) member_views: BTreeMap<String, View>,
-    /// Whether the connect gives every configured node the full timeout to reply.
-    pub(crate) awaits_slow_seeds: bool,
+    /// Whether the connect gives every node the full timeout to reply.
+    pub(crate) awaits_slow_nodes: bool,
     /// Whether the router connects for a `force`: it accepts a view that is only stored, and treats
     /// a first start as forced.
     pub(crate) is_for_force: bool,

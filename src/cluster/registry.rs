@@ -215,11 +215,8 @@ impl NodeRegistry {
     pub(crate) fn rejected_alias(&self, name: &str) -> Option<NodeHandle> {
         let contents = self.0.lock();
         let known = contents.known.get(name)?;
-        Some(
-            known
-                .handle(name)
-                .with_node(known.aliased.as_ref()?.rejected_alias()?),
-        )
+        let alias = known.aliased.as_ref()?.rejected_alias()?;
+        Some(known.handle(name).with_node(alias))
     }
 
     /// Returns a connection to the configured URL of each member of `view` that the router reaches

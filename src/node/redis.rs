@@ -246,6 +246,10 @@ impl Node for RedisNode {
         })
     }
 
+    fn first_attempt_ended(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.pipeline.attempts.first_ended())
+    }
+
     fn reconnect_if_older(&self, time: Instant) -> bool {
         self.pipeline.replace_connection(time)
     }
@@ -253,7 +257,7 @@ impl Node for RedisNode {
     fn reconnected(&self, time: Instant, is_sealed: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             tokio::select! {
-                () = self.pipeline.connected_after(time) => {}
+                () = self.pipeline.attempts.succeeded_after(time) => {}
                 () = self.follow_failovers(), if is_sealed => {}
             }
         })

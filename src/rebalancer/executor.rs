@@ -8,7 +8,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::driver::{self, Former};
-use crate::cluster::fan_out::{HANDSHAKE_TIMEOUT, send_all};
+use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
@@ -130,6 +130,10 @@ impl<'a> Executor<'a> {
         mut self,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
+        if self.is_readmitting_all {
+            // Unreachable members are skipped, so first learn the reply times of distant ones.
+            ClusterSnapshot::poll_all(&self.all_handles()?).await;
+        }
         loop {
             self.rebalancer.leases.lifecycle().check()?;
             let (view, handles) = (Arc::clone(self.transition.view()), self.all_handles()?);
@@ -324,12 +328,8 @@ impl<'a> Executor<'a> {
                 .any(|(it, _)| it == name)
         };
         let mut missing = self.transition.members_not_serving();
-        // A router connects without waiting for its most distant members.
-        let may_be_connecting = clock::now() < self.begun + HANDSHAKE_TIMEOUT;
-        missing.retain(|(name, obstacle)| {
-            let is_expected =
-                is_pending(name) || may_be_connecting && *obstacle == Obstacle::Silent;
-            self.awaited.contains(name) || self.is_readmitting_all && is_expected
+        missing.retain(|(name, _)| {
+            self.awaited.contains(name) || self.is_readmitting_all && is_pending(name)
         });
         missing
     }

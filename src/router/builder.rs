@@ -257,7 +257,7 @@ impl RouterBuilder {
                 .map(|view| (view.cluster().into(), view.clone()))
                 .collect(),
             remembered,
-            awaits_slow_seeds: false,
+            awaits_slow_nodes: false,
             is_for_force: config.force_on_data_loss.is_some(),
         };
         Ok((config, options, Arc::new(registry)))

@@ -73,6 +73,51 @@ async fn a_router_readmits_a_node_that_replies_long_after_the_majority() {
     }
 }
 
+#[tokio::test]
+async fn a_connect_bootstraps_a_lost_majority_that_includes_a_distant_server() {
+    let servers = [(); 3].map(|()| RedisServer::start());
+    let proxy = Proxy::start(servers[2].socket(), ms(280));
+    let urls = [servers[0].url(), servers[1].url(), proxy.url()];
+    let before = connect(&urls).await.view().id();
+    for server in &servers[1..] {
+        redis::cmd("FLUSHALL").exec(&mut server.client()).unwrap();
+    }
+    assert!(connect(&urls).await.view().id().epoch > before.epoch);
+}
+
+#[tokio::test]
+async fn a_distant_member_is_not_replaced_by_the_server_at_an_outdated_address() {
+    let servers = [(); 4].map(|()| RedisServer::start());
+    let distant = Proxy::start(servers[2].socket(), ms(280));
+    let before = connect(&[servers[0].url(), servers[1].url(), distant.url()])
+        .await
+        .view()
+        .id();
+    // With a valid alias for one node, the router trusts its others if the view's address is silent.
+    let tunnel = Proxy::start(servers[0].socket(), Duration::ZERO);
+    let outdated = connect(&[tunnel.url(), servers[1].url(), servers[3].url()]).await;
+    outdated
+        .rebalancer()
+        .readmit(None::<String>, |_| {})
+        .await
+        .unwrap();
+    assert_eq!(outdated.view().id(), before);
+    assert_eq!(redis::cmd("DBSIZE").query(&mut servers[3].client()), Ok(0));
+}
+
+async fn connect([a, b, c]: &[String; 3]) -> Router {
+    let builder = Router::builder()
+        .node("a", a)
+        .node("b", b)
+        .node("c", c)
+        .configure(|config| {
+            (config.router.ttl, config.router.max_ttl) = (ms(1_000), ms(1_000));
+            config.router.view_lease = ms(1_000);
+            config.router.connect_timeout = ms(20_000);
+        });
+    builder.connect().await.unwrap()
+}
+
 /// Starts three nodes, of which the last loses its data and then delays its replies.
 async fn lose_distant_node(delay: Duration) -> (Cluster, Router) {
     let mut cluster = Cluster::start(Arm::Memory, 3);

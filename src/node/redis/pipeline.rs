@@ -7,6 +7,7 @@
 //!
 //! Labels such as B13 refer to the rules in `docs/PROTOCOL.md`.
 
+mod attempts;
 mod backlog;
 pub(crate) mod batch;
 pub(crate) mod completion;

@@ -111,6 +111,7 @@ impl ConnectionTask {
                     failures += 1;
                     self.report(&error, reported.replace(error.kind()));
                     self.pipeline.fail(&error);
+                    self.pipeline.attempts.record_failure();
                     // A server that was reached may be restarting while its leases last.
                     let may_restart = clock::now() < lost_at + self.pipeline.longest_ttl();
                     let pauses = if known.is_some() && may_restart {

@@ -43,6 +43,7 @@ use crate::node::redis::codec::command_group::CommandGroup;
 use crate::node::redis::codec::request::{
     Completions, PendingRequest, closed, deliver, forked, overloaded, queue_timeout, withdrawn,
 };
+use crate::node::redis::pipeline::attempts::ConnectAttempts;
 use crate::node::redis::pipeline::completion::Completion;
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::pipeline::queue::Queue;
@@ -65,8 +66,7 @@ pub(crate) struct Pipeline {
     /// Wakes the node's task: something must be written or timed, or the
     /// pipeline was closed.
     attention: Notify,
-    /// Wakes the callers of [`Self::connected_after`].
-    reconnects: Notify,
+    pub(crate) attempts: ConnectAttempts,
     /// The longest ttl of any lock, in milliseconds. 0 selects the default.
     longest_ttl: AtomicU64,
     pub(crate) member_check: Mutex<MemberCheck>,
@@ -280,21 +280,11 @@ impl Pipeline {
     pub(crate) fn connected(&self, writer: Writer, server: Option<Endpoint>) {
         let mut state = self.state.lock();
         state.connection = ConnectionState::Up(Box::new(writer));
-        (state.connected_at, state.server) = (clock::now(), server);
+        let now = clock::now();
+        (state.connected_at, state.server) = (now, server);
         self.meter.connected.set(1);
         self.send_queued(state);
-        self.reconnects.notify_waiters();
-    }
-
-    /// Completes once the latest connection is younger than `time`.
-    pub(crate) async fn connected_after(&self, time: Instant) {
-        loop {
-            let connected = self.reconnects.notified();
-            if self.state.lock().connected_at > time {
-                return;
-            }
-            connected.await;
-        }
+        self.attempts.record_success(now);
     }
 
     /// Returns the server of the latest connection.

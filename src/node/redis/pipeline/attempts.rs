@@ -1,0 +1,52 @@
+//! Lets callers wait for the outcome of a node's attempts to connect.
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::proto::time::Instant;
+
+/// The outcomes of the attempts that have ended.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectAttempts {
+    outcomes: Mutex<Outcomes>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Outcomes {
+    last_success: Option<Instant>,
+    has_failed: bool,
+}
+
+impl ConnectAttempts {
+    pub(super) fn record_success(&self, now: Instant) {
+        self.outcomes.lock().last_success = Some(now);
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn record_failure(&self) {
+        self.outcomes.lock().has_failed = true;
+        self.changed.notify_waiters();
+    }
+
+    /// Completes once the latest connection is younger than `time`.
+    pub(crate) async fn succeeded_after(&self, time: Instant) {
+        self.wait_for(|it| it.last_success > Some(time)).await;
+    }
+
+    /// Completes once the first attempt has succeeded or failed.
+    pub(crate) async fn first_ended(&self) {
+        self.wait_for(|it| it.has_failed || it.last_success.is_some())
+            .await;
+    }
+
+    async fn wait_for(&self, is_done: impl Fn(&Outcomes) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if is_done(&self.outcomes.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
