@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringlock::Router;
-use ringlock_test_support::proxy::Proxy;
+use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, ms};
 use tokio::time::{sleep, timeout};
 
@@ -88,13 +88,14 @@ async fn a_connect_bootstraps_a_lost_majority_that_includes_a_distant_server() {
 #[tokio::test]
 async fn a_distant_member_is_not_replaced_by_the_server_at_an_outdated_address() {
     let servers = [(); 4].map(|()| RedisServer::start());
-    let distant = Proxy::start(servers[2].socket(), ms(280));
+    let distant = Proxy::in_mode(servers[2].socket(), Mode::Pass);
     let before = connect(&[servers[0].url(), servers[1].url(), distant.url()])
         .await
         .view()
         .id();
+    distant.set(Mode::SlowReplies(ms(400)));
     // With a valid alias for one node, the router trusts its others if the view's address is silent.
-    let tunnel = Proxy::start(servers[0].socket(), Duration::ZERO);
+    let tunnel = Proxy::in_mode(servers[0].socket(), Mode::Pass);
     let outdated = connect(&[tunnel.url(), servers[1].url(), servers[3].url()]).await;
     outdated
         .rebalancer()
