@@ -19,7 +19,7 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits while `node` is opening its first connection, which would otherwise use up the timeout of
 /// the next request.
-pub(super) async fn await_first_connection(node: &dyn Node) {
+pub(crate) async fn await_first_connection(node: &dyn Node) {
     StallAwareTimeout::new(HANDSHAKE_TIMEOUT)
         .limit(node.first_attempt_ended())
         .await;

@@ -33,7 +33,7 @@ pub(crate) struct NodeHandle {
     pub(crate) name: Arc<str>,
     pub(crate) node: Arc<dyn Node>,
     pub(crate) meter: NodeMeter,
-    pub(super) reply_time: ReplyTime,
+    pub(crate) reply_time: ReplyTime,
 }
 
 impl NodeHandle {

@@ -44,7 +44,7 @@ pub(crate) async fn check_members<'a>(
             return Ok(Found::Later(Box::new(later)));
         }
         let has_reconnected =
-            std::mem::take(&mut may_reconnect) && reconnect_unlisted(view_nodes, &snapshot);
+            std::mem::take(&mut may_reconnect) && reconnect_unlisted(view_nodes, &snapshot).await;
         if has_reconnected || registry.verify_aliases(view, &snapshot).await? {
             continue;
         }
@@ -135,15 +135,25 @@ pub(crate) async fn restamp_delay(view: &View, members: &ClusterSnapshot<'_>) ->
 /// Reconnects to each member whose server is not the one that the view lists. After a failover,
 /// an open connection stays with the old primary, and this router would compete with the
 /// others to admit that server. Returns true if any connection was replaced.
-fn reconnect_unlisted(view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> bool {
-    let view = &view_nodes.view;
+async fn reconnect_unlisted(view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> bool {
+    let (view, now) = (&view_nodes.view, clock::now());
     // A name lookup may go on returning the old address for a while, so this is repeated.
-    let time = view_nodes.created_at.max(clock::now() - view.view_lease());
+    let time = view_nodes.created_at.max(now - view.view_lease());
     let unlisted = snapshot.answers().filter(|(handle, status)| {
         let node = view.index_of(&handle.name);
         status.standing() != NodeState::Absent
             && node.is_some_and(|node| !is_listed(view, node, status))
     });
-    let replaced = unlisted.filter(|(handle, _)| handle.node.reconnect_if_older(time));
-    replaced.count() > 0
+    let mut handshakes = Vec::new();
+    for (handle, _) in unlisted {
+        if handle.node.reconnect_if_older(time) {
+            // A distant server's handshake would use up the timeout of the next poll.
+            let deadline = now + handle.reply_time.for_handshake();
+            handshakes.push(clock::within(
+                Some(deadline),
+                handle.node.reconnected(now, false),
+            ));
+        }
+    }
+    !join_all(handshakes).await.is_empty()
 }

@@ -5,26 +5,47 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::cluster::fan_out::HANDSHAKE_TIMEOUT;
 use crate::proto::node::message::Answer;
+
+/// The round trips of a handshake with a Sentinel lookup, TLS and a login.
+const HANDSHAKE_ROUND_TRIPS: u32 = 10;
 
 /// The expected duration of a node's next control request. Clones share the estimate.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReplyTime(Arc<Mutex<Duration>>);
+pub(crate) struct ReplyTime(Arc<Mutex<Samples>>);
+
+#[derive(Debug, Default)]
+struct Samples {
+    estimate: Duration,
+    shortest: Option<Duration>,
+}
 
 impl ReplyTime {
     /// Returns the estimate, which is zero before the first reply.
     pub(super) fn get(&self) -> Duration {
-        *self.0.lock()
+        self.0.lock().estimate
+    }
+
+    /// Returns the shortest reply time so far, which reflects the node's distance but not its load.
+    pub(crate) fn shortest(&self) -> Duration {
+        self.0.lock().shortest.unwrap_or_default()
+    }
+
+    /// Returns how long a new connection to the node may take.
+    pub(super) fn for_handshake(&self) -> Duration {
+        (self.get() * HANDSHAKE_ROUND_TRIPS).min(HANDSHAKE_TIMEOUT)
     }
 
     /// Records an `answer` that arrived after `elapsed`. A failure halves the estimate, so that it
     /// survives a reconnect, but a node that stays hung soon stops delaying polls.
     pub(super) fn record(&self, answer: &Answer, elapsed: Duration) {
-        let mut estimate = self.0.lock();
-        *estimate = if answer.is_ok() {
-            elapsed
+        let mut samples = self.0.lock();
+        if answer.is_ok() {
+            samples.estimate = elapsed;
+            samples.shortest = Some(samples.shortest.map_or(elapsed, |it| it.min(elapsed)));
         } else {
-            *estimate / 2
-        };
+            samples.estimate /= 2;
+        }
     }
 }

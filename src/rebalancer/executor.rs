@@ -55,7 +55,7 @@ pub(crate) struct Executor<'a> {
     is_outdating: bool,
     /// Whether the executor only cancels the seals of the awaited members.
     is_unsealing: bool,
-    /// Whether the executor waits for a member that becomes unreachable during its quarantine.
+    /// Whether the executor awaits every member that it finds without a view.
     is_readmitting_all: bool,
 }
 
@@ -96,14 +96,22 @@ impl<'a> Executor<'a> {
 
     /// Requires that these members serve the view before the change is over.
     pub(crate) fn awaiting(mut self, nodes: BTreeSet<String>) -> Self {
-        self.awaited = nodes;
+        self.awaited.extend(nodes);
         self
     }
 
-    /// Awaits these members. If there are none, awaits every member that it finds in quarantine, but
+    /// Awaits these members. If there are none, awaits every member that it finds without a view, but
     /// finishes without one that stays unreachable for the blocked timeout.
-    pub(crate) fn readmitting(mut self, nodes: BTreeSet<String>) -> Self {
+    pub(crate) async fn readmitting(
+        mut self,
+        nodes: BTreeSet<String>,
+        members: &[NodeHandle],
+    ) -> Self {
         self.is_readmitting_all = nodes.is_empty();
+        if self.is_readmitting_all {
+            // Unreachable members are skipped, so give distant ones time to reply.
+            self.await_lost_members(&ClusterSnapshot::poll_all(members).await);
+        }
         self.awaiting(nodes)
     }
 
@@ -130,10 +138,6 @@ impl<'a> Executor<'a> {
         mut self,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        if self.is_readmitting_all {
-            // Unreachable members are skipped, so first learn the reply times of distant ones.
-            ClusterSnapshot::poll_all(&self.all_handles()?).await;
-        }
         loop {
             self.rebalancer.leases.lifecycle().check()?;
             let (view, handles) = (Arc::clone(self.transition.view()), self.all_handles()?);
@@ -147,6 +151,7 @@ impl<'a> Executor<'a> {
                 continue;
             }
             driver::observe(&mut self.transition, &handles, &snapshot);
+            self.await_lost_members(&snapshot);
             match self.prepare_quarantines(&view, &handles, &snapshot).await {
                 Ok(None) => {}
                 Ok(Some(later)) => {
@@ -320,17 +325,18 @@ impl<'a> Executor<'a> {
         }
     }
 
+    /// When readmitting all members, awaits those that `snapshot` shows without a view.
+    fn await_lost_members(&mut self, snapshot: &ClusterSnapshot<'_>) {
+        if self.is_readmitting_all {
+            let lost = snapshot.answers().filter(|(_, it)| it.served().is_none());
+            self.awaited.extend(lost.map(|(it, _)| it.name.to_string()));
+        }
+    }
+
     /// Returns the awaited members that do not serve the view.
     fn missing(&self) -> Vec<(String, Obstacle)> {
-        let is_pending = |name: &str| {
-            self.transition
-                .pending_readmissions()
-                .any(|(it, _)| it == name)
-        };
         let mut missing = self.transition.members_not_serving();
-        missing.retain(|(name, _)| {
-            self.awaited.contains(name) || self.is_readmitting_all && is_pending(name)
-        });
+        missing.retain(|(name, _)| self.awaited.contains(name));
         missing
     }
 

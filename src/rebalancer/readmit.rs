@@ -45,7 +45,8 @@ impl Rebalancer {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
         }
         let mut report = Executor::new(self, &view_nodes, Goal::Keep)
-            .readmitting(nodes)
+            .readmitting(nodes, view_nodes.handles())
+            .await
             .run(&mut progress)
             .await?;
         let view = self.leases.membership.read(|nodes| Arc::clone(&nodes.view));

@@ -50,8 +50,8 @@ pub struct Sealed {
     /// The sealed nodes: the named ones, and any others on the same servers.
     pub nodes: Vec<String>,
     /// How soon the server must accept writes again, or its leases expire despite keep-alive. This is
-    /// about two thirds of the router's default TTL, minus 2 s in a Redis Cluster. `None` if every
-    /// key has a quorum without the sealed nodes.
+    /// about two thirds of the router's default TTL, minus 20 round trips, and minus 2 s in a Redis
+    /// Cluster. `None` if every key has a quorum without the sealed nodes.
     pub budget: Option<Duration>,
     /// The server must stop or fail over within this time, or a router that has run since the
     /// seal cancels it.
@@ -230,7 +230,9 @@ impl Rebalancer {
         };
         let is_out = |node: &NodeIndex| targets.contains(node) || !serves(node);
         let out: Vec<_> = view.indices().filter(is_out).collect();
-        let budget = restart_budget(self.leases.defaults.ttl.get().min(view.max_ttl()));
+        let ttl = self.leases.defaults.ttl.get().min(view.max_ttl());
+        let round_trips = snapshot.answers().map(|(it, _)| it.reply_time.shortest());
+        let budget = restart_budget(ttl, round_trips.max().unwrap_or_default());
         let is_clustered = |&node| names_redis_cluster(&view.member(node).address);
         let budget = if targets.iter().any(is_clustered) {
             budget.saturating_sub(CLUSTER_START_DELAY)

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ringlock::Router;
+use ringlock::rebalancer::Change;
+use ringlock::{NodeConfig, Router};
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, ms};
 use tokio::time::{sleep, timeout};
@@ -79,9 +80,7 @@ async fn a_connect_bootstraps_a_lost_majority_that_includes_a_distant_server() {
     let proxy = Proxy::start(servers[2].socket(), ms(280));
     let urls = [servers[0].url(), servers[1].url(), proxy.url()];
     let before = connect(&urls).await.view().id();
-    for server in &servers[1..] {
-        redis::cmd("FLUSHALL").exec(&mut server.client()).unwrap();
-    }
+    servers[1..].iter().for_each(RedisServer::flush);
     assert!(connect(&urls).await.view().id().epoch > before.epoch);
 }
 
@@ -104,6 +103,34 @@ async fn a_distant_member_is_not_replaced_by_the_server_at_an_outdated_address()
         .unwrap();
     assert_eq!(outdated.view().id(), before);
     assert_eq!(redis::cmd("DBSIZE").query(&mut servers[3].client()), Ok(0));
+}
+
+#[tokio::test]
+async fn a_router_readmits_a_node_whose_handshake_outlasts_a_poll() {
+    let servers = [(); 3].map(|()| RedisServer::start());
+    let distant = Proxy::in_mode(servers[2].socket(), Mode::Pass);
+    let router = connect(&[servers[0].url(), servers[1].url(), distant.url()]).await;
+    let before = router.view().id().epoch;
+    distant.set(Mode::SlowReplies(ms(400)));
+    servers[2].flush();
+    // One vote excludes the node, and another readmits it.
+    let readmitted = async {
+        while router.view().id().epoch < before + 2 {
+            sleep(ms(20)).await;
+        }
+    };
+    timeout(ms(60_000), readmitted)
+        .await
+        .expect("a readmission");
+}
+
+#[tokio::test]
+async fn a_plan_waits_for_the_handshake_of_a_joining_node() {
+    let servers = [(); 4].map(|()| RedisServer::start());
+    let router = connect(&[0, 1, 2].map(|index| servers[index].url())).await;
+    let distant = Proxy::start(servers[3].socket(), ms(280));
+    let change = Change::Add(NodeConfig::new("d", distant.url()));
+    router.rebalancer().plan([change]).await.unwrap();
 }
 
 async fn connect([a, b, c]: &[String; 3]) -> Router {

@@ -24,6 +24,12 @@ use crate::time::{Instant, drift};
 /// The part of a restart budget that is left for routers to readmit the node and extend leases.
 const RETURN_MARGIN: Duration = Duration::from_millis(500);
 
+/// The round trips that routers need to reconnect, readmit a sealed node, and extend their leases.
+const RETURN_ROUND_TRIPS: u32 = 20;
+
+/// The longest round trip that [`RETURN_MARGIN`] allows for.
+const LOCAL_ROUND_TRIP: Duration = Duration::from_millis(10);
+
 /// How much longer than usual the time between two polls may be. A longer gap can hide an outage
 /// that made holders give up on a member.
 const MAX_POLL_DELAY: Duration = Duration::from_millis(250);
@@ -352,9 +358,10 @@ pub fn blocks_keys(view: &View, targets: &[NodeIndex]) -> bool {
 
 /// Returns the time within which a sealed server must respond again, so that no lease with `ttl`
 /// and keep-alive expires. Such a lease is renewed after a third of its TTL, so as little as two
-/// thirds may remain.
-pub fn restart_budget(ttl: Duration) -> Duration {
-    (ttl * 2 / 3).saturating_sub(drift(ttl) + RETURN_MARGIN)
+/// thirds may remain. `round_trip` is that of the most distant member.
+pub fn restart_budget(ttl: Duration, round_trip: Duration) -> Duration {
+    let network_time = round_trip.saturating_sub(LOCAL_ROUND_TRIP) * RETURN_ROUND_TRIPS;
+    (ttl * 2 / 3).saturating_sub(drift(ttl) + RETURN_MARGIN + network_time)
 }
 
 #[cfg(test)]

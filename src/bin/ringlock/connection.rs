@@ -163,9 +163,14 @@ fn announcer(
 pub(crate) const RESUME_ADVICE: &str = "run the command again: the wait continues, though after a failover it may start over; if an old primary could not be stopped, first see \"Failovers\" in the guide's chapter on servers";
 
 fn not_ready(remaining: Option<Duration>) -> Failure {
-    let left = remaining.map_or_else(String::new, |left| format!(", in {}", span(left)));
+    let Some(left) = remaining.map(span) else {
+        let message =
+            "the cluster is not ready: connecting to it or bootstrapping it did not finish in time";
+        return Failure::new(Exit::Failed, message)
+            .next("run the command again with a longer --wait, or see `ringlock status`");
+    };
     let message = format!(
-        "the cluster is not ready: it starts serving once all earlier locks have expired{left}"
+        "the cluster is not ready: it starts serving once all earlier locks have expired, in {left}"
     );
     Failure::new(Exit::Failed, message).next(RESUME_ADVICE)
 }

@@ -232,7 +232,10 @@ fn what_a_seal_leaves() {
     assert!(!can_readmit(&view(4, 1), &[A, B]) && can_readmit(&view(5, 1), &[A, B]));
     assert!(blocks_keys(&view(3, 1), &[A]) && !blocks_keys(&view(3, 3), &[A]));
     assert!(blocks_keys(&view(5, 3), &[A, B]) && !blocks_keys(&view(5, 5), &[A, B]));
-    assert_eq!(restart_budget(Duration::from_secs(10)).as_millis(), 6_064);
+    let budget = |round_trip| {
+        restart_budget(Duration::from_secs(10), Duration::from_millis(round_trip)).as_millis()
+    };
+    assert_eq!([0, 10, 110, 400].map(budget), [6_064, 6_064, 4_064, 0]);
 }
 
 #[test]

@@ -223,7 +223,7 @@ async fn wait(
         done = readmit => done,
         exit = interrupts.recv() => {
             let message = "interrupted: for any node that is still in quarantine, the next run restarts the wait";
-            Err(Failure::new(exit, message).next("let the command run for max_ttl + view_lease plus a few seconds, and with replicas above 1 for another max_ttl"))
+            Err(Failure::new(exit, message).next("let the command run for max_ttl + view_lease plus a few seconds (up to 30s with distant servers), and with replicas above 1 for another max_ttl"))
         }
     }
 }
