@@ -178,9 +178,10 @@ pub trait Node: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(OtherPrimaries::default()))
     }
 
-    /// Completes once the node's first attempt to connect has succeeded or failed.
+    /// Waits while the node opens its first connection or replaces a working one, until that attempt
+    /// succeeds or fails. Does not wait for the attempts that follow a failure.
     #[doc(hidden)]
-    fn first_attempt_ended(&self) -> BoxFuture<'_, ()> {
+    fn handshake_ended(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 

@@ -43,7 +43,7 @@ pub use crate::proto::membership::view::View;
 pub use crate::proto::node::message::ViewId;
 
 use crate::clock::{self, StallAwareTimeout};
-use crate::cluster::fan_out::{STEP_TIMEOUT, await_first_connection};
+use crate::cluster::fan_out::{STEP_TIMEOUT, await_handshake};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::lease::leases::Leases;
@@ -195,7 +195,7 @@ impl Rebalancer {
             let name = handle.name.to_string();
             Err(RebalanceError::Newcomer { name, reason })
         };
-        await_first_connection(&*handle.node).await;
+        await_handshake(&*handle.node).await;
         let deadline = clock::now() + STEP_TIMEOUT;
         let status = match node::call(&*handle.node, Request::Status, deadline).await {
             Ok(Reply::Status(status)) => status,

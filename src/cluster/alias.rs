@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::fan_out::{STEP_TIMEOUT, await_first_connection};
+use crate::cluster::fan_out::{STEP_TIMEOUT, await_handshake};
 use crate::config::{ConfigError, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
 use crate::node::{self, Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Watch};
@@ -175,7 +175,7 @@ impl AliasedNode {
 }
 
 async fn ask_status(node: &dyn Node) -> Result<NodeStatus, NodeErrorKind> {
-    await_first_connection(node).await;
+    await_handshake(node).await;
     match node::call(node, Request::Status, clock::now() + STEP_TIMEOUT).await {
         Ok(Reply::Status(status)) => Ok(*status),
         Ok(_) => Err(NodeErrorKind::Protocol),
@@ -261,8 +261,8 @@ impl Node for AliasedNode {
         })
     }
 
-    fn first_attempt_ended(&self) -> BoxFuture<'_, ()> {
-        self.current().first_attempt_ended()
+    fn handshake_ended(&self) -> BoxFuture<'_, ()> {
+        self.current().handshake_ended()
     }
 
     fn reconnect_if_older(&self, time: Instant) -> bool {

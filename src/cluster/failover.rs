@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 
 use crate::clock;
 use crate::cluster::documents;
-use crate::cluster::fan_out::{HANDSHAKE_TIMEOUT, send_all};
+use crate::cluster::fan_out::{await_handshake, send_all};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
@@ -105,18 +105,14 @@ impl<'a> FailoverWatch<'a> {
         registry: &NodeRegistry,
     ) -> Result<(), Error> {
         let now = clock::now();
-        let mut reconnects = Vec::new();
         for server in self.servers {
-            if server.node.reconnect_if_older(now) {
-                reconnects.push(server.node.reconnected(now, false));
-            }
+            server.node.reconnect_if_older(now);
         }
         if self.check(bootstrap, Stop::All).await {
             // With `on_data_loss = "continue"`, no wait separates this check from the next.
             clock::sleep_until(clock::now() + MIN_CHECK_PAUSE).await;
         }
-        // A distant server's handshake would use up the timeout of the next request.
-        clock::within(Some(now + HANDSHAKE_TIMEOUT), join_all(reconnects)).await;
+        join_all(self.servers.iter().map(|it| await_handshake(&*it.node))).await;
         // C11: a configured address that bypasses the view's sentinels stays with the former primary.
         if let Some(view) = bootstrap.known_view()
             && view.members().any(|it| names_sentinels(&it.address))

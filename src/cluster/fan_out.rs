@@ -17,11 +17,11 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for a new connection to a distant node, which takes several round trips.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Waits while `node` is opening its first connection, which would otherwise use up the timeout of
-/// the next request.
-pub(crate) async fn await_first_connection(node: &dyn Node) {
+/// Waits for a [handshake](Node::handshake_ended) of `node`, which would otherwise use up the timeout
+/// of the next request.
+pub(crate) async fn await_handshake(node: &dyn Node) {
     StallAwareTimeout::new(HANDSHAKE_TIMEOUT)
-        .limit(node.first_attempt_ended())
+        .limit(node.handshake_ended())
         .await;
 }
 
@@ -50,7 +50,7 @@ pub(super) async fn gather(
     let sent_at = clock::now();
     let mut expected: Vec<_> = requests
         .iter()
-        .map(|(handle, _)| Some(sent_at + handle.reply_time.get()))
+        .map(|(handle, _)| Some(sent_at + handle.reply_time.for_request()))
         .collect();
     let deadline = sent_at + STEP_TIMEOUT;
     let silent = || Err(NodeError::new(NodeErrorKind::Timeout, "no answer yet"));

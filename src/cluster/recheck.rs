@@ -149,10 +149,7 @@ async fn reconnect_unlisted(view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'
         if handle.node.reconnect_if_older(time) {
             // A distant server's handshake would use up the timeout of the next poll.
             let deadline = now + handle.reply_time.for_handshake();
-            handshakes.push(clock::within(
-                Some(deadline),
-                handle.node.reconnected(now, false),
-            ));
+            handshakes.push(clock::within(Some(deadline), handle.node.handshake_ended()));
         }
     }
     !join_all(handshakes).await.is_empty()

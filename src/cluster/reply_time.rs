@@ -22,9 +22,10 @@ struct Samples {
 }
 
 impl ReplyTime {
-    /// Returns the estimate, which is zero before the first reply.
-    pub(super) fn get(&self) -> Duration {
-        self.0.lock().estimate
+    /// Returns how long a request may take, which is zero before the first reply. An identity check
+    /// can add a second round trip (B13).
+    pub(super) fn for_request(&self) -> Duration {
+        self.0.lock().estimate * 2
     }
 
     /// Returns the shortest reply time so far, which reflects the node's distance but not its load.
@@ -34,7 +35,7 @@ impl ReplyTime {
 
     /// Returns how long a new connection to the node may take.
     pub(super) fn for_handshake(&self) -> Duration {
-        (self.get() * HANDSHAKE_ROUND_TRIPS).min(HANDSHAKE_TIMEOUT)
+        (self.0.lock().estimate * HANDSHAKE_ROUND_TRIPS).min(HANDSHAKE_TIMEOUT)
     }
 
     /// Records an `answer` that arrived after `elapsed`. A failure halves the estimate, so that it

@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 
 use crate::clock;
 use crate::cluster::documents;
-use crate::cluster::fan_out::{STEP_TIMEOUT, await_first_connection, gather};
+use crate::cluster::fan_out::{STEP_TIMEOUT, await_handshake, gather};
 use crate::cluster::nodes::NodeHandle;
 use crate::error::{Cause, Error, NodeCause};
 use crate::node;
@@ -55,9 +55,9 @@ pub(crate) struct ClusterSnapshot<'p> {
 }
 
 impl<'p> ClusterSnapshot<'p> {
-    /// Polls all nodes, and waits the full timeout for each, not counting its first handshake.
+    /// Polls all nodes, and waits the full timeout for each, not counting its handshake.
     pub(crate) async fn poll_all(handles: &'p [NodeHandle]) -> Self {
-        join_all(handles.iter().map(|it| await_first_connection(&*it.node))).await;
+        join_all(handles.iter().map(|it| await_handshake(&*it.node))).await;
         Self::within(handles, |_| STEP_TIMEOUT).await
     }
 

@@ -246,8 +246,8 @@ impl Node for RedisNode {
         })
     }
 
-    fn first_attempt_ended(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.pipeline.attempts.first_ended())
+    fn handshake_ended(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.pipeline.attempts.planned_ended())
     }
 
     fn reconnect_if_older(&self, time: Instant) -> bool {

@@ -15,17 +15,25 @@ pub(crate) struct ConnectAttempts {
 #[derive(Debug, Default)]
 struct Outcomes {
     last_success: Option<Instant>,
-    has_failed: bool,
+    /// Whether an attempt has ended since the node was created or its connection was replaced.
+    has_ended: bool,
 }
 
 impl ConnectAttempts {
+    pub(super) fn record_replacement(&self) {
+        self.outcomes.lock().has_ended = false;
+    }
+
     pub(super) fn record_success(&self, now: Instant) {
-        self.outcomes.lock().last_success = Some(now);
+        *self.outcomes.lock() = Outcomes {
+            last_success: Some(now),
+            has_ended: true,
+        };
         self.changed.notify_waiters();
     }
 
     pub(super) fn record_failure(&self) {
-        self.outcomes.lock().has_failed = true;
+        self.outcomes.lock().has_ended = true;
         self.changed.notify_waiters();
     }
 
@@ -34,10 +42,9 @@ impl ConnectAttempts {
         self.wait_for(|it| it.last_success > Some(time)).await;
     }
 
-    /// Completes once the first attempt has succeeded or failed.
-    pub(crate) async fn first_ended(&self) {
-        self.wait_for(|it| it.has_failed || it.last_success.is_some())
-            .await;
+    /// Completes once the first attempt, or the one that replaces a working connection, has ended.
+    pub(crate) async fn planned_ended(&self) {
+        self.wait_for(|it| it.has_ended).await;
     }
 
     async fn wait_for(&self, is_done: impl Fn(&Outcomes) -> bool) {

@@ -299,6 +299,7 @@ impl Pipeline {
         let is_old = state.connected_at < time && state.writer().is_some();
         if is_old && let ConnectionState::Up(writer) = std::mem::take(&mut state.connection) {
             state.connection = ConnectionState::Replaced(writer);
+            self.attempts.record_replacement();
             self.attention.notify_one();
         }
         is_old
