@@ -10,12 +10,13 @@ use crate::cluster::nodes::NodeHandle;
 use crate::node::{self, Node};
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::quorum::majority;
+use crate::proto::time::Instant;
 
 /// How long a node may take to reply.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for a new connection to a distant node, which takes several round trips.
-pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits for a [handshake](Node::handshake_ended) of `node`, which would otherwise use up the timeout
 /// of the next request.
@@ -59,17 +60,7 @@ pub(super) async fn gather(
     let calls = requests.into_iter().enumerate();
     let mut calls: FuturesUnordered<_> = calls
         .map(|(index, (handle, request))| async move {
-            let NodeHandle {
-                node, reply_time, ..
-            } = handle;
-            // A reply that is too late for this call must still count for the next one.
-            let record = move |answer: &Answer| {
-                reply_time.record(answer, clock::now().saturating_since(sent_at));
-            };
-            (
-                index,
-                node::call_and_inspect(&*node, request, deadline, record).await,
-            )
+            (index, timed_call(handle, request, deadline).await)
         })
         .collect();
     let mut timeout = StallAwareTimeout::until(deadline);
@@ -85,4 +76,12 @@ pub(super) async fn gather(
         }
     }
     answers
+}
+
+/// Sends `request` and records the node's reply time, even if the caller has stopped waiting by then.
+async fn timed_call(handle: NodeHandle, request: Request, deadline: Instant) -> Answer {
+    let (reply_time, sent_at) = (handle.reply_time, clock::now());
+    let record =
+        move |answer: &Answer| reply_time.record(answer, clock::now().saturating_since(sent_at));
+    node::call_and_inspect(&*handle.node, request, deadline, record).await
 }

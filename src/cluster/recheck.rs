@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 
 use crate::clock;
 use crate::cluster::failover::{Stop, stop_former_primaries};
+use crate::cluster::fan_out::await_handshake;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::restart::RestartContext;
@@ -149,7 +150,10 @@ async fn reconnect_unlisted(view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'
         if handle.node.reconnect_if_older(time) {
             // A distant server's handshake would use up the timeout of the next poll.
             let deadline = now + handle.reply_time.for_handshake();
-            handshakes.push(clock::within(Some(deadline), handle.node.handshake_ended()));
+            handshakes.push(clock::within(
+                Some(deadline),
+                await_handshake(&*handle.node),
+            ));
         }
     }
     !join_all(handshakes).await.is_empty()

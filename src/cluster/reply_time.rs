@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::cluster::fan_out::HANDSHAKE_TIMEOUT;
 use crate::proto::node::message::Answer;
 
 /// The round trips of a handshake with a Sentinel lookup, TLS and a login.
@@ -35,7 +34,7 @@ impl ReplyTime {
 
     /// Returns how long a new connection to the node may take.
     pub(super) fn for_handshake(&self) -> Duration {
-        (self.0.lock().estimate * HANDSHAKE_ROUND_TRIPS).min(HANDSHAKE_TIMEOUT)
+        self.0.lock().estimate * HANDSHAKE_ROUND_TRIPS
     }
 
     /// Records an `answer` that arrived after `elapsed`. A failure halves the estimate, so that it
