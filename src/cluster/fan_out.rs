@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
 use crate::clock::{self, StallAwareTimeout};
@@ -24,6 +25,16 @@ pub(crate) async fn await_handshake(node: &dyn Node) {
     StallAwareTimeout::new(HANDSHAKE_TIMEOUT)
         .limit(node.handshake_ended())
         .await;
+}
+
+/// Like [`await_handshake`], but only for as long as the distance of each node explains.
+pub(crate) async fn await_usual_handshakes(handles: &[NodeHandle]) {
+    let now = clock::now();
+    let handshakes = handles.iter().map(|handle| {
+        let deadline = now + handle.reply_time.for_handshake();
+        clock::within(Some(deadline), await_handshake(&*handle.node))
+    });
+    join_all(handshakes).await;
 }
 
 /// Sends `request(index)` to every node, in parallel.

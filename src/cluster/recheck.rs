@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use crate::clock;
 use crate::cluster::failover::{Stop, stop_former_primaries};
-use crate::cluster::fan_out::await_handshake;
+use crate::cluster::fan_out::await_usual_handshakes;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::restart::RestartContext;
@@ -137,24 +137,20 @@ pub(crate) async fn restamp_delay(view: &View, members: &ClusterSnapshot<'_>) ->
 /// an open connection stays with the old primary, and this router would compete with the
 /// others to admit that server. Returns true if any connection was replaced.
 async fn reconnect_unlisted(view_nodes: &ViewNodes, snapshot: &ClusterSnapshot<'_>) -> bool {
-    let (view, now) = (&view_nodes.view, clock::now());
+    let view = &view_nodes.view;
     // A name lookup may go on returning the old address for a while, so this is repeated.
-    let time = view_nodes.created_at.max(now - view.view_lease());
+    let time = view_nodes.created_at.max(clock::now() - view.view_lease());
     let unlisted = snapshot.answers().filter(|(handle, status)| {
         let node = view.index_of(&handle.name);
         status.standing() != NodeState::Absent
             && node.is_some_and(|node| !is_listed(view, node, status))
     });
-    let mut handshakes = Vec::new();
+    let mut replaced = Vec::new();
     for (handle, _) in unlisted {
         if handle.node.reconnect_if_older(time) {
-            // A distant server's handshake would use up the timeout of the next poll.
-            let deadline = now + handle.reply_time.for_handshake();
-            handshakes.push(clock::within(
-                Some(deadline),
-                await_handshake(&*handle.node),
-            ));
+            replaced.push(handle.clone());
         }
     }
-    !join_all(handshakes).await.is_empty()
+    await_usual_handshakes(&replaced).await;
+    !replaced.is_empty()
 }

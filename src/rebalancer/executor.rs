@@ -8,7 +8,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::driver::{self, Former};
-use crate::cluster::fan_out::send_all;
+use crate::cluster::fan_out::{await_usual_handshakes, send_all};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
@@ -141,6 +141,7 @@ impl<'a> Executor<'a> {
         loop {
             self.rebalancer.leases.lifecycle().check()?;
             let (view, handles) = (Arc::clone(self.transition.view()), self.all_handles()?);
+            await_usual_handshakes(&handles).await;
             let snapshot = ClusterSnapshot::poll_for_successor(&handles, &view).await;
             if let Some(newer) = snapshot.successor(&view).await {
                 self.follow(newer, &handles)?;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock::{Config, Router};
-use ringlock_test_support::{RedisServer, wait_until};
+use ringlock_test_support::proxy::Proxy;
+use ringlock_test_support::{RedisServer, ms, wait_until};
 
 use crate::lowered_epochs::record;
 use crate::membership::SHORT;
@@ -19,6 +20,23 @@ fn a_full_survivor_does_not_block_a_bootstrap() {
     fill(&testbed.servers[0]);
     testbed.servers[1..].iter().for_each(RedisServer::flush);
     succeed(&testbed, "ringlock exec k --wait 20s -- true");
+}
+
+#[test]
+fn a_job_without_a_wait_finishes_a_slow_bootstrap_that_has_no_wait_left() {
+    // One quarantine after the other takes longer than connect_timeout + 2s.
+    let testbed = Testbed::new(16, 1);
+    let proxies: Vec<_> = testbed
+        .servers
+        .iter()
+        .map(|it| Proxy::start(it.socket(), ms(300)))
+        .collect();
+    let urls: Vec<_> = proxies.iter().map(Proxy::url).collect();
+    testbed.configure(&urls, 1, "");
+    let text = std::fs::read_to_string(testbed.file()).unwrap();
+    let with_longer_times = text.replace("\"1s\"", "\"4s\"").replace("500ms", "2s");
+    std::fs::write(testbed.file(), with_longer_times).unwrap();
+    succeed(&testbed, "ringlock exec k -n -- true");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,6 +20,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The extra time that a connect may need to report which nodes are unreachable.
 const DIAGNOSIS_MARGIN: Duration = Duration::from_secs(2);
 
+/// The extra time for a bootstrap whose wait was already over. With distant or hung servers, each
+/// short job could otherwise exit before the last steps, and the next would begin them again.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Shorter waits are not announced: they would end before the user could read the notice.
 const MIN_ANNOUNCED_WAIT: Duration = Duration::from_secs(1);
 
@@ -82,8 +86,8 @@ pub(crate) async fn connect_retrying(
 }
 
 /// Connects for one lock, and bootstraps a cluster that is new or has lost its data if the
-/// configuration allows it. An explicit `wait` also limits the bootstrap; otherwise the bootstrap's
-/// wait is added to the configured wait.
+/// configuration allows it. An explicit `wait` also limits the bootstrap's wait, which
+/// is otherwise added to the configured wait.
 pub(crate) async fn connect_for(
     wait: Option<Duration>,
     config: Config,
@@ -111,6 +115,9 @@ pub(crate) async fn connect_for(
     };
     let expired = async {
         tokio::time::sleep(limit).await;
+        let mut announced = waits.clone();
+        // The result does not matter: `waits` shows whether a wait has begun meanwhile.
+        let _ = tokio::time::timeout(FINISH_TIMEOUT, announced.wait_for(Option::is_some)).await;
         let remaining = *waits.borrow();
         tokio::time::sleep(
             remaining

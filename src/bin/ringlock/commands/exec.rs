@@ -69,7 +69,8 @@ pub(crate) struct Options {
 
     /// How long to wait for the lock: 5, 0.5, 100ms, 1m; 0 tries once. The default is router.wait,
     /// plus the startup wait of a cluster that is new or has lost its data. That startup wait can exceed
-    /// a given wait by connect_timeout + 2s.
+    /// a given wait by connect_timeout + 2s. If it was already over, finishing the startup may take
+    /// up to 30s more.
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
 
@@ -77,8 +78,8 @@ pub(crate) struct Options {
     #[arg(short, long, conflicts_with = "permits")]
     pub(crate) shared: bool,
 
-    /// Try once: the same as --wait 0. May still wait for connect_timeout + 2s if the cluster is new
-    /// or has lost its data.
+    /// Try once: the same as --wait 0. May still wait if the cluster is new or has lost its data,
+    /// as described there.
     #[arg(short, long, visible_alias = "nb", conflicts_with = "wait")]
     pub(crate) nonblock: bool,
 
