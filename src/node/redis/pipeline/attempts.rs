@@ -1,15 +1,13 @@
 //! Lets callers wait for the outcome of a node's attempts to connect.
 
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 use crate::proto::time::Instant;
 
 /// The outcomes of the attempts that have ended.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectAttempts {
-    outcomes: Mutex<Outcomes>,
-    changed: Notify,
+    outcomes: watch::Sender<Outcomes>,
 }
 
 #[derive(Debug, Default)]
@@ -21,20 +19,18 @@ struct Outcomes {
 
 impl ConnectAttempts {
     pub(super) fn record_replacement(&self) {
-        self.outcomes.lock().has_ended = false;
+        self.outcomes.send_modify(|it| it.has_ended = false);
     }
 
     pub(super) fn record_success(&self, now: Instant) {
-        *self.outcomes.lock() = Outcomes {
+        self.outcomes.send_replace(Outcomes {
             last_success: Some(now),
             has_ended: true,
-        };
-        self.changed.notify_waiters();
+        });
     }
 
     pub(super) fn record_failure(&self) {
-        self.outcomes.lock().has_ended = true;
-        self.changed.notify_waiters();
+        self.outcomes.send_modify(|it| it.has_ended = true);
     }
 
     /// Completes once the latest connection is younger than `time`.
@@ -48,12 +44,7 @@ impl ConnectAttempts {
     }
 
     async fn wait_for(&self, is_done: impl Fn(&Outcomes) -> bool) {
-        loop {
-            let changed = self.changed.notified();
-            if is_done(&self.outcomes.lock()) {
-                return;
-            }
-            changed.await;
-        }
+        // This cannot fail, because `self` keeps the channel open.
+        let _ = self.outcomes.subscribe().wait_for(is_done).await;
     }
 }
