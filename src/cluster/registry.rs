@@ -91,14 +91,8 @@ impl NodeRegistry {
         given: Vec<(String, Arc<dyn Node>)>,
     ) -> Result<Self, ConfigError> {
         let known = |name: &str, node, is_given| KnownNode {
-            node,
-            meter: NodeMeter::new(name),
-            reply_time: ReplyTime::default(),
-            address: None,
             is_given,
-            aliased: None,
-            at_unused_url: None,
-            nonce: None,
+            ..KnownNode::new(name, node)
         };
         let mut nodes: BTreeMap<String, KnownNode> = given
             .into_iter()
@@ -322,14 +316,9 @@ impl NodeRegistry {
         }
         let node = config.reach_at(name, address);
         let known = KnownNode {
-            node: create_node(config, &node)?,
-            meter: NodeMeter::new(name),
-            reply_time: ReplyTime::default(),
             address: Some(address.into()),
-            is_given: false,
-            aliased: None,
-            at_unused_url: None,
             nonce: nonce.cloned(),
+            ..KnownNode::new(name, create_node(config, &node)?)
         };
         let handle = known.handle(name);
         nodes.insert(name.into(), known);
@@ -357,13 +346,7 @@ impl NodeRegistry {
         let made = create_node(config, &node)?;
         let known = KnownNode {
             address: Some(made.address()),
-            node: made,
-            meter: NodeMeter::new(&node.name),
-            reply_time: ReplyTime::default(),
-            is_given: false,
-            aliased: None,
-            at_unused_url: None,
-            nonce: None,
+            ..KnownNode::new(&node.name, made)
         };
         let handle = known.handle(&node.name);
         nodes.insert(node.name.clone(), known);
@@ -415,6 +398,19 @@ impl NodeRegistry {
 }
 
 impl KnownNode {
+    fn new(name: &str, node: Arc<dyn Node>) -> Self {
+        Self {
+            node,
+            meter: NodeMeter::new(name),
+            reply_time: ReplyTime::default(),
+            address: None,
+            is_given: false,
+            aliased: None,
+            at_unused_url: None,
+            nonce: None,
+        }
+    }
+
     fn is_alias_for(&self, address: &str) -> bool {
         let is_server = |address: &str| !address.starts_with("memory://");
         let own = self.node.address();
