@@ -29,6 +29,7 @@ mod recovery;
 mod redis_store;
 mod sentinel;
 mod server;
+mod service;
 mod settings;
 mod supervisor;
 mod testbed;
@@ -38,7 +39,11 @@ mod workload;
 /// One run, with the settings from the environment.
 #[test]
 fn one_run() {
-    supervisor::run(&settings::Settings::read());
+    let settings = settings::Settings::read();
+    match settings.preset {
+        settings::Preset::Service => service::run(&settings),
+        _ => supervisor::run(&settings),
+    }
 }
 
 /// After any faults, following `ringlock status` makes the cluster healthy.

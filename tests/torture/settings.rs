@@ -84,9 +84,11 @@ pub(crate) enum Preset {
     Partial,
     /// Total data loss, with and without snapshots, mostly while no router runs.
     Blackout,
+    /// Imperfect applications on a healthy cluster; see [`crate::service`].
+    Service,
 }
 
-const PRESETS: [(&str, Preset); 15] = [
+const PRESETS: [(&str, Preset); 16] = [
     ("ci", Preset::Ci),
     ("kills", Preset::Kills),
     ("network", Preset::Network),
@@ -102,6 +104,7 @@ const PRESETS: [(&str, Preset); 15] = [
     ("stale", Preset::Stale),
     ("partial", Preset::Partial),
     ("blackout", Preset::Blackout),
+    ("service", Preset::Service),
 ];
 
 impl Preset {

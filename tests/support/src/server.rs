@@ -249,6 +249,17 @@ impl RedisServer {
         client.get_connection().expect("a connection")
     }
 
+    /// Returns the number of keys in the server's table for client tracking.
+    pub fn tracked_keys(&self) -> usize {
+        let stats = cmd("INFO")
+            .arg("stats")
+            .query::<redis::InfoDict>(&mut self.client());
+        stats
+            .expect("INFO")
+            .get("tracking_total_keys")
+            .expect("a number")
+    }
+
     /// Returns how often the server has run `command`. Panics if it never has.
     pub fn call_count(&self, command: &str) -> u64 {
         let stats: redis::InfoDict = redis::cmd("INFO")

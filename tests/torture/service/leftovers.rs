@@ -1,0 +1,56 @@
+//! Checks that servers and routers return to their state from before the load.
+
+use std::alloc::System;
+use std::time::{Duration, Instant};
+
+use ringlock_test_support::{RedisServer, pause_since};
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+
+use crate::service::ledger::{Finding, Ledger};
+
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+/// What a router may keep: its second connections, and the spare capacity of its tables.
+const MAX_GROWTH_PER_ROUTER: usize = 256 * 1024;
+
+/// Longer than the TTL of a wait queue, and than every cleanup timer of a router.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Returns the bytes that this process has allocated and not freed.
+pub(super) fn heap_bytes() -> usize {
+    let stats = ALLOCATOR.stats();
+    stats
+        .bytes_allocated
+        .saturating_sub(stats.bytes_deallocated)
+}
+
+/// Waits until nothing is left, and reports what remains at the timeout.
+pub(super) fn check(servers: &[RedisServer], heap_before: usize, routers: usize, ledger: &Ledger) {
+    let started = Instant::now();
+    loop {
+        let growth = heap_bytes().saturating_sub(heap_before) / routers;
+        let tracked = servers.iter().map(RedisServer::tracked_keys).sum();
+        let mut left = vec![
+            (Finding::KeysLeft, servers.iter().map(keys).sum(), 0),
+            (Finding::TrackedKeysLeft, tracked, 0),
+            (Finding::HeapLeft, growth, MAX_GROWTH_PER_ROUTER),
+        ];
+        left.retain(|(_, amount, limit)| amount > limit);
+        if left.is_empty() || started.elapsed() > CLEANUP_TIMEOUT {
+            for (finding, amount, _) in left {
+                ledger.report(finding, amount);
+            }
+            return;
+        }
+        std::thread::sleep(pause_since(started));
+    }
+}
+
+/// Counts the locks, permits, queues and hints. Only their names contain a slash.
+fn keys(server: &RedisServer) -> usize {
+    let keys = redis::cmd("KEYS")
+        .arg("*/*")
+        .query::<Vec<String>>(&mut server.client());
+    keys.unwrap().len()
+}

@@ -1,0 +1,79 @@
+//! One interface to every kind of lock.
+
+use std::time::Duration;
+
+use ringlock::{Error, Guard, GuardSet, Loss, PermitGuard, Router};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Kind {
+    Exclusive,
+    Shared,
+    Permit,
+    /// Two keys, both or none.
+    Set,
+    Retained,
+    /// A lease that is handed over and adopted.
+    Adopted,
+    Election,
+}
+
+/// A lock that is renewed until it is dropped.
+pub(super) enum Held {
+    Key(Guard),
+    Permit(PermitGuard),
+    Set(GuardSet),
+    Term(ringlock::Term),
+}
+
+impl Kind {
+    pub(super) const ALL: [Self; 7] = [
+        Self::Exclusive,
+        Self::Shared,
+        Self::Permit,
+        Self::Set,
+        Self::Retained,
+        Self::Adopted,
+        Self::Election,
+    ];
+
+    pub(super) async fn lock(
+        self,
+        router: &Router,
+        key: &str,
+        wait: Duration,
+    ) -> Result<Held, Error> {
+        let call = router.acquire(key).wait(wait).keep_alive();
+        Ok(match self {
+            Self::Exclusive => Held::Key(call.await?),
+            Self::Shared => Held::Key(call.shared().await?),
+            Self::Retained => {
+                let max_ttl = router.view().max_ttl();
+                Held::Key(call.ttl(max_ttl * 9 / 10).retain(max_ttl / 10).await?)
+            }
+            Self::Adopted => {
+                let lease = call.await?.hand_over()?;
+                Held::Key(router.adopt(&lease).keep_alive().await?)
+            }
+            Self::Permit => {
+                let call = router.permits(key).acquire();
+                Held::Permit(call.wait(wait).keep_alive().await?)
+            }
+            Self::Set => {
+                let call = router.acquire_all([key, &format!("quorum/beside/{key}")]);
+                Held::Set(call.wait(wait).keep_alive().await?)
+            }
+            Self::Election => Held::Term(router.election(key).campaign("candidate").await?),
+        })
+    }
+}
+
+impl Held {
+    pub(super) fn loss(&self) -> Option<Loss> {
+        match self {
+            Self::Key(guard) => guard.loss(),
+            Self::Permit(permit) => permit.loss(),
+            Self::Set(guards) => guards.loss().map(|(_, loss)| loss),
+            Self::Term(term) => term.loss(),
+        }
+    }
+}
