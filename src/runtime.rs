@@ -1,5 +1,5 @@
 //! Process-level utilities: tasks that report their exit, fork detection, unique random numbers,
-//! per-thread striping, table shrinking, precomputed hashes, stall detection, and a router's
+//! per-thread striping, table shrinking, precomputed hashes, a watchdog, and a router's
 //! lifecycle.
 
 pub(crate) mod fork;
@@ -9,3 +9,4 @@ pub(crate) mod random;
 pub(crate) mod shrink;
 pub(crate) mod stripes;
 pub(crate) mod task;
+mod watchdog;

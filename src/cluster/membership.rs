@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::future::AbortHandle;
 use parking_lot::Mutex;
-use tokio::task::JoinHandle;
 
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::options::ConnectOptions;
@@ -30,7 +30,7 @@ pub(crate) struct Membership {
     counters: Arc<Counters>,
     /// Called after each switch to a newer view.
     on_change: Box<dyn Fn() + Send + Sync>,
-    reconciler: Mutex<Option<JoinHandle<()>>>,
+    reconciler: Mutex<Option<AbortHandle>>,
     origin: ProcessOrigin,
 }
 
@@ -77,7 +77,7 @@ impl Membership {
     }
 
     /// Takes ownership of the reconciler task, in order to abort it on drop.
-    pub(crate) fn set_reconciler(&self, reconciler: JoinHandle<()>) {
+    pub(crate) fn set_reconciler(&self, reconciler: AbortHandle) {
         *self.reconciler.lock() = Some(reconciler);
     }
 

@@ -111,8 +111,10 @@ struct Reconciler {
 pub(crate) fn start(membership: &Arc<Membership>, options: ConnectOptions) {
     let reconciler = Reconciler::new(membership, options);
     let refresh = Arc::clone(&reconciler.refresh);
+    let (run, abort) = futures_util::future::abortable(reconciler.run());
+    membership.set_reconciler(abort);
     // However the task ends, close the signal so that no caller waits for a check forever.
-    membership.set_reconciler(task::spawn(reconciler.run(), move || refresh.close()));
+    task::spawn(async { _ = run.await }, move || refresh.close());
 }
 
 /// The result of a check.

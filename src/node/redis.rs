@@ -16,7 +16,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_core::future::BoxFuture;
-use tokio::task::JoinHandle;
 
 use self::codec::request::PendingRequest;
 use self::connection::address::Address;
@@ -63,7 +62,6 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct RedisNode {
     address: Arc<Address>,
     pipeline: Arc<Pipeline>,
-    driver: JoinHandle<()>,
     tracker: Arc<Tracker>,
     /// The options as they were given, for other servers of the same service.
     options: RedisOptions,
@@ -103,11 +101,10 @@ impl RedisNode {
             Arc::clone(&tracker),
         );
         let driven = Arc::clone(&pipeline);
-        let driver = task::spawn(driver.run(), move || driven.end());
+        task::spawn(driver.run(), move || driven.end());
         Self {
             address,
             pipeline,
-            driver,
             tracker,
             options: given,
             _time: RealTime::here(),
@@ -324,7 +321,6 @@ impl Drop for RedisNode {
         // The task is not aborted: it still sends what is queued, then ends by
         // itself.
         self.close();
-        let _ = &self.driver;
     }
 }
 

@@ -5,12 +5,11 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use tokio::task::JoinHandle;
-
 use crate::runtime::fork::ProcessOrigin;
+use crate::runtime::watchdog;
 
 /// Spawns `work` on the current runtime, and calls `over` once it has ended: done,
-/// aborted, panicked, or dropped with its runtime.
+/// panicked, or dropped with its runtime. A blocked worker does not stop it: see [`watchdog`].
 ///
 /// A forked child neither polls nor drops `work`. Both would act on the parent's
 /// resources: polling reads answers that belong to the parent, and dropping a
@@ -18,12 +17,11 @@ use crate::runtime::fork::ProcessOrigin;
 pub(crate) fn spawn(
     work: impl Future<Output = ()> + Send + 'static,
     over: impl FnOnce() + Send + 'static,
-) -> JoinHandle<()> {
-    tokio::spawn(Task {
-        origin: ProcessOrigin::current(),
-        work: Some(Box::pin(work)),
-        over: Some(Box::new(over)),
-    })
+) {
+    watchdog::spawn(Box::pin(Task {
+        work: Box::pin(work),
+        _over: OnDrop(Some(Box::new(over))),
+    }));
 }
 
 /// Stores the waker of `context` in `waker`, avoiding a clone if it is unchanged.
@@ -34,11 +32,13 @@ pub(crate) fn keep_waker(waker: &mut Option<Waker>, context: &Context<'_>) {
     }
 }
 
+/// The fields are dropped in order, so the callback runs when the work is gone.
 struct Task {
-    origin: ProcessOrigin,
-    work: Option<Boxed<()>>,
-    over: Option<Box<dyn FnOnce() + Send>>,
+    work: Boxed<()>,
+    _over: OnDrop,
 }
+
+struct OnDrop(Option<Box<dyn FnOnce() + Send>>);
 
 pub(crate) type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -46,25 +46,13 @@ impl Future for Task {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.origin.is_forked_child() {
-            return Poll::Pending;
-        }
-        match &mut self.work {
-            Some(work) => work.as_mut().poll(context),
-            None => Poll::Ready(()),
-        }
+        self.work.as_mut().poll(context)
     }
 }
 
-impl Drop for Task {
+impl Drop for OnDrop {
     fn drop(&mut self) {
-        let (work, over) = (self.work.take(), self.over.take());
-        if self.origin.is_forked_child() {
-            std::mem::forget((work, over));
-            return;
-        }
-        drop(work);
-        if let Some(over) = over {
+        if let Some(over) = self.0.take() {
             over();
         }
     }
@@ -153,7 +141,8 @@ mod tests {
                 .unwrap();
             runtime.block_on(async {
                 let over = Arc::clone(&reported);
-                let task = spawn(work(), move || {
+                let (work, task) = futures_util::future::abortable(work());
+                spawn(async { _ = work.await }, move || {
                     over.fetch_add(1, Ordering::Relaxed);
                 });
                 tokio::task::yield_now().await;
