@@ -15,6 +15,7 @@ pub(crate) mod owner_attempt;
 pub(crate) mod readers;
 pub(crate) mod release;
 pub(crate) mod renewal;
+mod renewal_queue;
 pub(crate) mod retained;
 mod rollbacks;
 pub(crate) mod scheduler;

@@ -31,6 +31,7 @@
 //! - `interrupted_forces`: scenarios in which another process finishes a `force`
 //! - `sealers`: concurrent seals (a separate model)
 //! - `wait_queue`: the order of waiting processes (a separate model)
+//! - `shared_probes`: probes that operations share (a separate model)
 //! - `grace`: scenarios in which a key stays locked for a while after a lapse
 //! - `mid_extend`: scenarios in which a lease ends during an extend
 //! - `wider`: scenarios with wider bounds, run on demand
@@ -81,6 +82,7 @@ mod scenarios;
 mod sealed;
 mod sealers;
 mod shared;
+mod shared_probes;
 mod shared_servers;
 mod sharing;
 mod spares;

@@ -348,3 +348,13 @@ mod wait_queue {
     with_a_place_that_ends_with_its_call: PlaceLost in WAIT_QUEUE,
     }
 }
+
+/// Mutants of probes that operations share.
+mod shared_probes {
+    use crate::shared_probes::{Mutant, SHARED_PROBES, is_caught};
+
+    each_is_caught! { Mutant;
+        with_a_probe_dated_by_its_last_operation: JoinerTimeCounts in SHARED_PROBES,
+        with_a_probe_of_any_age: OldProbeJoined in SHARED_PROBES,
+    }
+}

@@ -18,6 +18,23 @@ use crate::time::Instant;
 /// The smallest advance that is recorded. Limits writes to timestamps that all threads share.
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(1);
 
+/// The times of a STATUS request that is sent to confirm a view (G3).
+#[derive(Clone, Copy, Debug)]
+pub struct Probe {
+    /// The reply confirms the view as of this time, whichever operation reads it.
+    pub sent_at: Instant,
+    /// When the request times out.
+    pub deadline: Instant,
+}
+
+impl Probe {
+    /// Returns true if an operation can wait for this probe instead of sending its `own`: the
+    /// reply will be recent enough for G6, and the wait is no longer.
+    pub fn can_replace(self, own: Self, view_lease: Duration) -> bool {
+        own.sent_at < self.sent_at + view_lease / 2 && self.deadline <= own.deadline
+    }
+}
+
 /// When each node of one view last confirmed it.
 #[derive(Debug)]
 pub struct Confirmations {

@@ -6,6 +6,7 @@
 pub mod position;
 pub mod record;
 pub mod renewal;
+pub mod renewal_window;
 pub mod reserve;
 #[cfg(test)]
 pub(crate) mod samples;

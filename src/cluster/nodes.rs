@@ -1,5 +1,7 @@
 //! The nodes of one view, and the router's knowledge of their state.
 
+mod probes;
+
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -61,6 +63,7 @@ pub(crate) struct ViewNodes {
     /// When the router switched to this view.
     pub(crate) created_at: Instant,
     pub(crate) confirmations: Confirmations,
+    probes: Vec<probes::LatestProbe>,
     pub(crate) returning: Mutex<Vec<Returning>>,
     /// Why a vote cannot readmit nodes, as of the last refresh.
     outlook: Mutex<Option<Outlook>>,
@@ -96,6 +99,7 @@ impl ViewNodes {
         Self {
             view,
             confirmations: Confirmations::new(handles.len()),
+            probes: handles.iter().map(|_| Mutex::default()).collect(),
             handles,
             created_at: clock::now(),
             returning: Mutex::default(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
+use crate::lease::renewal_queue::RenewalQueue;
 use crate::lease::rollbacks::PendingRollbacks;
 use crate::lease::scheduler::Scheduler;
 use crate::runtime::lifecycle::Lifecycle;
@@ -11,9 +12,10 @@ use crate::telemetry::stats::Counters;
 
 /// The parts that every lease of one router uses. It outlives the router's last
 /// handle while a release is in flight.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct LeaseContext {
     pub(crate) scheduler: Arc<Scheduler>,
+    pub(super) renewals: Arc<RenewalQueue>,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) counters: Arc<Counters>,
     pub(crate) token_bits: TokenBits,
@@ -24,4 +26,21 @@ pub(crate) struct LeaseContext {
     /// The number of single-node releases that are in flight or waiting for a retry.
     pub(crate) pending_releases: AtomicUsize,
     pub(crate) rollbacks: PendingRollbacks,
+}
+
+impl Default for LeaseContext {
+    fn default() -> Self {
+        let scheduler = Arc::default();
+        Self {
+            renewals: RenewalQueue::new(&scheduler),
+            scheduler,
+            lifecycle: Lifecycle::default(),
+            counters: Arc::default(),
+            token_bits: TokenBits::default(),
+            lapse_watches: AtomicUsize::new(0),
+            confirmations: AtomicUsize::new(0),
+            pending_releases: AtomicUsize::new(0),
+            rollbacks: PendingRollbacks::default(),
+        }
+    }
 }

@@ -243,4 +243,8 @@ impl Due for LapseTimer {
     fn run(self: Arc<Self>, now: Instant) -> Option<Instant> {
         Arc::clone(&self.0).run(now)
     }
+
+    fn is_obsolete(&self, now: Instant) -> bool {
+        self.0.is_obsolete(now)
+    }
 }

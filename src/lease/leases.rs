@@ -81,7 +81,8 @@ impl Leases {
             reserved,
         });
         let weak = Arc::downgrade(&leases);
-        task::spawn(Arc::clone(&context.scheduler).run(), move || {
+        let timers = Arc::clone(&context.scheduler).run(Arc::clone(&context.counters));
+        task::spawn(timers, move || {
             context.lifecycle.end();
             context.scheduler.end();
             if let Some(leases) = weak.upgrade() {

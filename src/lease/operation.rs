@@ -15,9 +15,11 @@ use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::confirmation::Confirmation;
 use crate::lease::ending::LapseTimer;
+use crate::lease::renewal_queue::RenewalSlot;
 use crate::lease::scheduler::Outstanding;
 use crate::lease::state::{Lease, Phase};
 use crate::node::{ReplyTo, Sink};
+use crate::proto::confirmation::Probe;
 use crate::proto::driver::{Action, Driver, EventContext};
 use crate::proto::lease::Token;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
@@ -48,6 +50,8 @@ struct Core {
     is_sending: bool,
     outcome: Option<Outcome>,
     waker: Option<Waker>,
+    /// Held by a renewal until its outcome. Boxed to keep attempts small.
+    slot: Option<Box<RenewalSlot>>,
 }
 
 impl Operation {
@@ -88,6 +92,7 @@ impl Operation {
                 is_sending: false,
                 outcome: None,
                 waker: None,
+                slot: None,
             }),
             _outstanding: is_extend.then(|| Outstanding::new(&lease.context.scheduler)),
         });
@@ -118,6 +123,7 @@ impl Operation {
         {
             if let Outcome::Extend(outcome) = &outcome {
                 self.count(outcome);
+                core.slot = None;
             }
             core.outcome = Some(outcome);
         }
@@ -168,6 +174,10 @@ impl Operation {
         let reply_timeout = at.reply_timeout(ttl, now, self.limit);
         let sink = Arc::clone(self) as Arc<dyn Sink>;
         let mut reply = ReplyTo::new(sink, ticket(node, step, now > self.t0));
+        if step == Step::Probe {
+            let sent_at = now;
+            return at.probe(node, Probe { sent_at, deadline }, reply_timeout, reply);
+        }
         let handle = at.handle(node);
         if matches!(request, Request::Swap(_)) {
             let Lease { context, key, .. } = &*self.lease;
@@ -185,7 +195,10 @@ impl Sink for Operation {
         // The send time of later requests is not kept.
         let was_first = ticket & LATER == 0;
         let took = was_first.then(|| now.saturating_since(self.t0));
-        self.at.on_reply(from, &answer, self.t0, took);
+        // G3: a shared probe may be older than this operation, and has recorded its own time.
+        if step != Step::Probe {
+            self.at.on_reply(from, &answer, self.t0, took);
+        }
         self.feed(now, Event::Answered { from, step, answer });
     }
 }
@@ -217,6 +230,14 @@ impl OperationFuture {
     pub(crate) fn place(&self) -> (Arc<ViewNodes>, Placement) {
         let placement = *self.operation.core.lock().driver.machine().placement();
         (Arc::clone(&self.operation.at), placement)
+    }
+
+    /// Lets a renewal continue without a caller, and frees its `slot` at the outcome.
+    pub(super) fn detach(self, slot: RenewalSlot) {
+        let mut core = self.operation.core.lock();
+        if core.outcome.is_none() {
+            core.slot = Some(Box::new(slot));
+        }
     }
 
     /// Waits for the outcome. Returns `None` if the router's tasks have stopped; see

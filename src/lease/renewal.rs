@@ -12,6 +12,7 @@ use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::{Error, Loss};
 use crate::lease::operation::{Operation, OperationFuture};
+use crate::lease::renewal_queue::{Renew, RenewalSlot};
 use crate::lease::retained::Retained;
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
@@ -39,6 +40,19 @@ impl Lease {
         let item = Arc::clone(self) as Arc<dyn Due>;
         // Once the task has ended, the lease lapses at its end.
         let _ = self.context.scheduler.schedule(item, due);
+    }
+
+    /// Renews the lease as soon as its nodes have room for it (X13).
+    pub(super) fn queue_renewal(self: &Arc<Self>) {
+        let (placement, expiry) = self.read(|lease_state| {
+            let position = lease_state.record().newest();
+            let moved = position.at.newest().map(|at| at.view.place(&self.key));
+            (
+                moved.unwrap_or(position.placement),
+                lease_state.valid_until(),
+            )
+        });
+        self.context.renewals.push(self, &placement, expiry);
     }
 
     /// Starts an extend to `ttl`; the state records its success or failure.
@@ -96,14 +110,22 @@ fn extend(
     Some((Arc::clone(&lease_state.record().newest().at), params))
 }
 
+impl Renew for Lease {
+    fn start_renewal(self: Arc<Self>, slot: RenewalSlot) {
+        // The lease records the outcome.
+        if let Ok(extend) = self.renew(self.ttl) {
+            extend.detach(slot.sent(self.view_nodes.node_timeout(self.ttl)));
+        }
+    }
+}
+
 /// The timer of a lease.
 impl Due for Lease {
     fn run(self: Arc<Self>, now: Instant) -> Option<Instant> {
         self.check(now);
         let node_timeout = self.view_nodes.node_timeout(self.ttl);
         match self.update(|lease_state| lease_state.take_due(now, node_timeout)) {
-            // The lease records the outcome.
-            Some(TimerAction::Extend) => drop(self.renew(self.ttl)),
+            Some(TimerAction::Extend) => self.queue_renewal(),
             Some(TimerAction::Release) => {
                 // The thread that ended the lease may not have passed its turn on yet.
                 let turn = self.state.lock().take_turn();
@@ -113,6 +135,10 @@ impl Due for Lease {
             None => {}
         }
         self.read(|lease_state| lease_state.wake_at(now))
+    }
+
+    fn is_obsolete(&self, now: Instant) -> bool {
+        self.read(|lease_state| lease_state.wake_at(now).is_none())
     }
 
     fn view_changed(&self, now: Instant) -> bool {

@@ -4,12 +4,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::clock;
 use crate::proto::time::Instant;
+use crate::telemetry::stats::Counters;
+
+/// How often the timers of ended leases are looked for. Each keeps its lease in memory.
+const PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An item that the scheduler runs when it is due.
 pub(crate) trait Due: fmt::Debug + Send + Sync {
@@ -18,6 +23,11 @@ pub(crate) trait Due: fmt::Debug + Send + Sync {
 
     /// Notifies the item of a newer view. Returns true if the item should run now.
     fn view_changed(&self, _now: Instant) -> bool {
+        false
+    }
+
+    /// Returns true if running the item would do nothing any more.
+    fn is_obsolete(&self, _now: Instant) -> bool {
         false
     }
 
@@ -105,7 +115,8 @@ impl Scheduler {
     }
 
     /// Runs each item when it is due, until the scheduler is closed.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, counters: Arc<Counters>) {
+        let mut purge_at = Instant::default();
         let mut timer_queue = TimerQueue::default();
         loop {
             let Inbox {
@@ -130,7 +141,12 @@ impl Scheduler {
                     }
                 }
             }
-            clock::within(timer_queue.next(), self.wake.notified()).await;
+            if now >= purge_at {
+                purge_at = now + PURGE_INTERVAL;
+                timer_queue.purge(counters.held.level() as usize, now);
+            }
+            let due = timer_queue.next().map(|due| due.min(purge_at));
+            clock::within(due, self.wake.notified()).await;
         }
     }
 }
@@ -154,6 +170,16 @@ impl TimerQueue {
     fn take_due(&mut self, now: Instant) -> Option<Vec<Arc<dyn Due>>> {
         let first = self.0.first_entry()?;
         (*first.key() <= now).then(|| first.remove())
+    }
+
+    /// Drops the obsolete items, if there are more than twice as many items as `held` leases.
+    fn purge(&mut self, held: usize, now: Instant) {
+        if self.0.values().map(Vec::len).sum::<usize>() > 2 * held {
+            self.0.retain(|_, items| {
+                items.retain(|item| !item.is_obsolete(now));
+                !items.is_empty()
+            });
+        }
     }
 
     /// Reschedules the items that wait for a newer view to `now`.

@@ -37,7 +37,7 @@ use crate::runtime::identity_hasher::IdentityHasher;
 /// gains nothing.
 pub(crate) const MAX_BATCH: usize = 64;
 
-/// The capacity of each line. Further requests are refused.
+/// The capacity of each line except `releases`. Further requests are refused.
 const MAX_LINE: usize = 65_536;
 
 /// How many empty vectors are kept for reuse: one per batch that can be in flight.
@@ -98,7 +98,8 @@ impl Queue {
     pub(crate) fn is_full_for(&self, request: &Request) -> bool {
         let line = match self.line(request) {
             Line::Urgent => self.urgent.len(),
-            Line::Releases => self.releases.len(),
+            // Each frees a lease that this process had in memory, which bounds their number.
+            Line::Releases => return false,
             Line::Ordinary => self.ordinary.len(),
         };
         line >= MAX_LINE
