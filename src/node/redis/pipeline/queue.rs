@@ -1,10 +1,11 @@
 //! The priority queue of unsent requests: lock holders go before waiters.
 //!
 //! With a single FIFO queue, an overloaded node would keep renewals behind acquires until their
-//! leases expire. So there are four FIFO *lines*, served in this order:
+//! leases expire. So there are five FIFO *lines*, served in this order:
 //!
 //! - `again`: requests that must be resent, and cleanups after a reply (B4).
-//! - `urgent`: extends, inspections and membership requests.
+//! - `urgent`: view probes, inspections and membership requests.
+//! - `extends`.
 //! - `releases`.
 //! - `ordinary`: acquires.
 //!
@@ -50,8 +51,9 @@ pub(crate) struct Queue {
     is_literal: bool,
     /// Requests that were sent before and must be sent again in another form.
     again: VecDeque<PendingRequest>,
-    /// Extends, and all requests about the node rather than a key.
+    /// Inspections, and all requests about the node rather than a key.
     urgent: VecDeque<PendingRequest>,
+    extends: VecDeque<PendingRequest>,
     releases: VecDeque<PendingRequest>,
     /// Acquires, and releases that must stay behind one of them. `None` replaces a request that was
     /// withdrawn or has timed out.
@@ -90,7 +92,9 @@ impl Queue {
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = PendingRequest> + use<> {
         let empty = Self::new(self.is_literal);
         let all = std::mem::replace(self, empty);
-        let first = [all.again, all.urgent, all.releases].into_iter().flatten();
+        let first = [all.again, all.urgent, all.extends, all.releases]
+            .into_iter()
+            .flatten();
         first.chain(all.ordinary.into_iter().flatten())
     }
 
@@ -98,6 +102,7 @@ impl Queue {
     pub(crate) fn is_full_for(&self, request: &Request) -> bool {
         let line = match self.line(request) {
             Line::Urgent => self.urgent.len(),
+            Line::Extends => self.extends.len(),
             // Each frees a lease that this process had in memory, which bounds their number.
             Line::Releases => return false,
             Line::Ordinary => self.ordinary.len(),
@@ -115,6 +120,7 @@ impl Queue {
                 Line::Ordinary
             }
             Request::Release { .. } => Line::Releases,
+            Request::Extend { .. } => Line::Extends,
             _ => Line::Urgent,
         }
     }
@@ -126,7 +132,7 @@ impl Queue {
 
     pub(crate) fn len(&self) -> usize {
         debug_assert!(self.vacant + self.acquires_by_token.len() <= self.ordinary.len());
-        let waiting = self.again.len() + self.urgent.len();
+        let waiting = self.again.len() + self.urgent.len() + self.extends.len();
         waiting + self.releases.len() + self.ordinary.len() - self.vacant
     }
 
@@ -161,6 +167,7 @@ impl Queue {
         }
         match line {
             Line::Urgent => self.urgent.push_back(pending),
+            Line::Extends => self.extends.push_back(pending),
             Line::Releases => self.releases.push_back(pending),
             Line::Ordinary => self.ordinary.push_back(Some(pending)),
         }
@@ -203,10 +210,14 @@ impl Queue {
     /// Returns the request that is sent next.
     #[inline]
     pub(crate) fn front(&mut self) -> Option<&PendingRequest> {
-        if self.again.is_empty() && self.urgent.is_empty() && self.releases.is_empty() {
+        if self.again.is_empty()
+            && self.urgent.is_empty()
+            && self.extends.is_empty()
+            && self.releases.is_empty()
+        {
             return self.oldest();
         }
-        let first = [&self.again, &self.urgent, &self.releases];
+        let first = [&self.again, &self.urgent, &self.extends, &self.releases];
         first.into_iter().find_map(VecDeque::front)
     }
 
@@ -224,7 +235,12 @@ impl Queue {
     // Inlined, so that the request is copied into its batch only.
     #[inline]
     pub(crate) fn pop(&mut self) -> Option<PendingRequest> {
-        let first = [&mut self.again, &mut self.urgent, &mut self.releases];
+        let first = [
+            &mut self.again,
+            &mut self.urgent,
+            &mut self.extends,
+            &mut self.releases,
+        ];
         let line = first.into_iter().find(|line| !line.is_empty());
         match line {
             Some(line) => line.pop_front(),
@@ -306,7 +322,12 @@ impl Queue {
             }
             is_awaited
         };
-        for line in [&mut self.again, &mut self.urgent, &mut self.releases] {
+        for line in [
+            &mut self.again,
+            &mut self.urgent,
+            &mut self.extends,
+            &mut self.releases,
+        ] {
             line.retain_mut(|pending| {
                 let stays = is_awaited(pending);
                 if !stays {
@@ -342,6 +363,7 @@ impl Queue {
 #[derive(Clone, Copy, Debug)]
 enum Line {
     Urgent,
+    Extends,
     Releases,
     Ordinary,
 }
