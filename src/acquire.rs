@@ -9,6 +9,7 @@ mod fifo;
 pub(crate) mod inspect;
 pub(crate) mod many;
 pub(crate) mod permits;
+mod restart;
 pub(crate) mod retry;
 pub(crate) mod settings;
 mod shared;

@@ -32,6 +32,7 @@
 //! - `sealers`: concurrent seals (a separate model)
 //! - `wait_queue`: the order of waiting processes (a separate model)
 //! - `shared_probes`: probes that operations share (a separate model)
+//! - `split_votes`: simultaneous try-locks (a separate model)
 //! - `grace`: scenarios in which a key stays locked for a while after a lapse
 //! - `mid_extend`: scenarios in which a lease ends during an extend
 //! - `wider`: scenarios with wider bounds, run on demand
@@ -86,6 +87,7 @@ mod shared_probes;
 mod shared_servers;
 mod sharing;
 mod spares;
+mod split_votes;
 mod steps;
 mod transfer;
 mod transferred;

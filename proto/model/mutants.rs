@@ -358,3 +358,13 @@ mod shared_probes {
         with_a_probe_of_any_age: OldProbeJoined in SHARED_PROBES,
     }
 }
+
+/// Mutants of simultaneous try-locks.
+mod split_votes {
+    use crate::split_votes::{Mutant, SPLIT_VOTES, is_caught};
+
+    each_is_caught! { Mutant;
+        with_any_refusal_taken_for_a_holder: SplitReportedAsHeld in SPLIT_VOTES,
+        with_holders_told_apart_by_label: LabelsCompared in SPLIT_VOTES,
+    }
+}

@@ -11,6 +11,7 @@ mod permit;
 #[cfg(feature = "redis-1")]
 mod redis;
 mod ttl;
+mod uncompared;
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -34,6 +35,7 @@ pub use self::mode::Mode;
 use self::permit::PermitKey;
 pub use self::permit::{MAX_PERMITS, Permit};
 pub use self::ttl::{Ttl, TtlError};
+use self::uncompared::Uncompared;
 use crate::hex;
 
 /// The longest key, in bytes.
@@ -407,6 +409,8 @@ pub struct Holder {
     foreign: bool,
     endless: bool,
     shared: bool,
+    /// Not compared, because two leases with the same label and note count as one holder.
+    fingerprint: Uncompared<u32>,
 }
 
 impl Holder {
@@ -426,8 +430,8 @@ impl Holder {
             text: HolderText::from_stored(text),
             recall,
             foreign: !is_ours,
-            endless: false,
-            shared: false,
+            fingerprint: Uncompared(xxhash_rust::xxh3::xxh3_64(value) as u32),
+            ..Self::default()
         }
     }
 
@@ -459,6 +463,11 @@ impl Holder {
     /// Returns the holder's note for this lock, escaped like the label. See `Acquire::note`.
     pub fn note(&self) -> Option<&str> {
         self.text.note()
+    }
+
+    /// Returns a hash that tells the entries of different attempts apart. All readers have the same.
+    pub(crate) fn fingerprint(&self) -> u32 {
+        self.fingerprint.0
     }
 
     /// Marks the holder's entry as having no expiry.

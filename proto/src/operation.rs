@@ -9,4 +9,5 @@ pub mod owner_attempt;
 pub mod permits;
 pub mod release;
 pub mod running;
+pub mod split_vote;
 mod write_back;

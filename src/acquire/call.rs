@@ -26,12 +26,14 @@
 //! queue, then, for one attempt at a time, a permit of the batch's concurrency limit.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::task::coop;
 
 use crate::acquire::Acquire;
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::fifo::Waiter;
+use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
 use crate::clock;
 use crate::error::{Error, Loss};
@@ -49,10 +51,6 @@ use crate::proto::operation::acquire::{Denied, Grant};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 use crate::telemetry::stats::CallMetrics;
-
-/// The maximum number of times that a call restarts under a newer view (G10). The view is not
-/// expected to change more often during one call.
-pub(crate) const MAX_RESTARTS: u32 = 16;
 
 /// The maximum duration of an attempt, in node timeouts: two rounds, plus the view probes.
 const MAX_ATTEMPT_ROUNDS: u32 = 3;
@@ -282,7 +280,7 @@ impl AcquireCall<'_> {
     /// its limit is cut to one node timeout.
     pub(super) fn answer_by(&self, is_on_other_runtime: bool, now: Instant) -> Option<Instant> {
         let limit = self.limits.answer_by()?;
-        let soon = || now + self.call.leases.nodes().node_timeout(self.limits.ttl);
+        let soon = || now + self.node_timeout();
         Some(if is_on_other_runtime {
             limit.min(soon())
         } else {
@@ -302,21 +300,15 @@ impl AcquireCall<'_> {
         let mut waiter = waiter.unwrap_or_else(|| self.waiter(turn, failed.elapsed()));
         let _waiting = call.leases.counters().waiting.enter();
         let mut pacer = call.retry.pacer();
-        let (mut attempts, mut restarts) = (1, 0);
+        let mut attempts = 1;
         let mut waits_for_readers = self.waits_for_local_readers();
         // The error that preceded the latest attempt.
         let mut before = self.error_while_queued(turn, failed.began);
-        let restart_by = self.restart_deadline(&failed);
+        let mut restarts = Restarts::new(limits, self.restart_deadline());
         loop {
             // A closed router has closed its nodes, so further attempts could only fail.
             call.leases.lifecycle().check()?;
-            let can_restart =
-                failed.is_outdated && restarts < MAX_RESTARTS && clock::now() < restart_by;
-            if can_restart && failed.view_nodes.catch_up(Some(restart_by)).await? {
-                // G10: restart at once, without counting an attempt. Otherwise a view change would
-                // make `try_acquire` fail on a free key.
-                restarts += 1;
-            } else {
+            if !restarts.is_due(&mut failed, self.is_last(attempts)).await? {
                 let until = self.next_attempt_by(attempts, &failed);
                 // If the deadline cut the attempt short, keep the previous error. Otherwise
                 // ordinary contention would be reported as an outage.
@@ -364,25 +356,31 @@ impl AcquireCall<'_> {
 
     /// Returns until when the call may restart under a newer view. A single attempt also restarts,
     /// but not without limit.
-    pub(super) fn restart_deadline(&self, failed: &FailedAttempt) -> Instant {
-        let Limits {
-            started,
-            ttl,
-            deadline,
-            ..
-        } = self.limits;
-        deadline.unwrap_or(started + MAX_RESTART_ROUNDS * failed.view_nodes.node_timeout(ttl))
+    pub(super) fn restart_deadline(&self) -> Instant {
+        let brief = || self.limits.started + MAX_RESTART_ROUNDS * self.node_timeout();
+        self.limits.deadline.unwrap_or_else(brief)
+    }
+
+    fn node_timeout(&self) -> Duration {
+        self.call.leases.nodes().node_timeout(self.limits.ttl)
+    }
+
+    /// Returns true if the call's limits allow no attempt after this many.
+    pub(super) fn is_last(&self, attempts: u32) -> bool {
+        self.limits.deadline.is_some_and(|end| clock::now() >= end)
+            || self
+                .call
+                .retry
+                .max_attempts()
+                .is_some_and(|max| attempts >= max)
     }
 
     /// Returns the deadline of the wait for the next attempt: `Some(None)` if the wait is
     /// unlimited, and `None` if the limits allow no further attempt.
     fn next_attempt_by(&self, attempts: u32, failed: &FailedAttempt) -> Option<Option<Instant>> {
         let retry = &self.call.retry;
-        let deadline = self.limits.deadline;
-        let is_late = deadline.is_some_and(|deadline| clock::now() >= deadline);
-        let is_last = retry.max_attempts().is_some_and(|max| attempts >= max);
-        if !is_late && !is_last {
-            return Some(deadline);
+        if !self.is_last(attempts) {
+            return Some(self.limits.deadline);
         }
         // I4: a recall frees an idle lease at once, so even a single-attempt call retries once.
         // Otherwise `try_acquire` would fail on a key that nobody is using.

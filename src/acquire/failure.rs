@@ -9,11 +9,12 @@ use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::{Error, Loss};
 use crate::lease::state::Lease;
-use crate::proto::lease::Holder;
+use crate::proto::lease::{Holder, Key};
 use crate::proto::lease_record::state::LeaseState;
 use crate::proto::node::message::{CurrentHolder, NodeErrorKind};
 use crate::proto::operation::acquire::{Denied, DenyReason};
 use crate::proto::operation::machine::Refusal;
+use crate::proto::operation::split_vote::may_be_split;
 use crate::proto::quorum::Placement;
 use crate::proto::time::Instant;
 
@@ -27,6 +28,10 @@ pub(crate) struct FailedAttempt {
     pub(crate) conflict: Conflict,
     /// Whether the replies suggest that the router's view is outdated.
     pub(crate) is_outdated: bool,
+    /// Whether the cause is a connection that broke during the attempt.
+    pub(super) is_disconnected: bool,
+    /// The replies, if other clients blocked the attempt but none was seen on a majority.
+    pub(super) split: Option<(Key, Denied)>,
     /// Whether timeouts may be the cause: the definite failures alone do not explain the denial.
     is_caused_by_timeouts: bool,
 }
@@ -42,16 +47,19 @@ impl FailedAttempt {
     pub(crate) fn from_denied(lease: &Lease, denied: Denied) -> Self {
         let view_nodes = &lease.view_nodes;
         let refusals = &denied.refusals;
-        let is_outdated = refusals.iter().any(|(node, refusal)| match refusal {
-            Refusal::Stale(serving) => view_nodes.needs_refresh(*node, *serving),
-            // A handed-over lease may be from a view that this node and the router have both missed.
-            Refusal::Gone => true,
-            _ => false,
-        });
         let placement = lease.read(|lease_state| lease_state.base().placement);
+        let is_contended = is_contended(&placement, &denied);
+        let is_outdated = refusals.iter().any(|refusal| match refusal {
+            (node, Refusal::Stale(serving)) => view_nodes.needs_refresh(*node, *serving),
+            // A handed-over lease may be from a view that this node and the router have both missed.
+            (_, Refusal::Gone) => true,
+            _ => !is_contended && view_nodes.may_be_outdated(refusal),
+        });
+        let is_disconnected = !is_contended && refusals.iter().any(|(_, it)| it.is_disconnect());
+        let is_split = is_contended && may_be_split(&placement, &denied);
+        let split = is_split.then(|| (lease.key.clone(), denied.clone()));
         let is_caused_by_timeouts = is_caused_by_timeouts(lease, &placement, &denied);
         let conflict = Conflict::from_refusals(&placement, denied.granted, refusals);
-        let is_contended = is_contended(&placement, &denied);
         count(lease, is_contended);
         let error = if is_contended {
             contended(lease, &denied)
@@ -64,6 +72,8 @@ impl FailedAttempt {
             error,
             conflict,
             is_outdated,
+            is_disconnected,
+            split,
             is_caused_by_timeouts,
         }
     }
@@ -88,6 +98,7 @@ impl FailedAttempt {
         Self {
             error,
             conflict: Conflict::from_refusals(&placement, 0, &[]),
+            split: None,
             ..failed
         }
     }
@@ -105,6 +116,8 @@ impl FailedAttempt {
                 &[],
             ),
             is_outdated: false,
+            is_disconnected: false,
+            split: None,
             is_caused_by_timeouts: false,
         }
     }

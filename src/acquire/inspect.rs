@@ -60,12 +60,11 @@ impl Leases {
             self.lifecycle().check()?;
             let view_nodes = self.nodes();
             let answers = self.ask_holders(&view_nodes, key).await?;
-            let mut refusals = answers.refusals.iter();
-            let is_stale = refusals.any(|(_, refusal)| refusal.is_stale());
+            let refusals = answers.refusals.clone();
             let found = answers.conclude(&view_nodes, key);
             restarts += 1;
-            let is_behind = found.is_err() && is_stale && restarts <= MAX_RESTARTS;
-            if !(is_behind && view_nodes.catch_up(None).await?) {
+            let may_restart = found.is_err() && restarts <= MAX_RESTARTS;
+            if !(may_restart && view_nodes.prepare_retry(&refusals, None).await?) {
                 return Ok(found?.map(|held| self.with_callers(key, held)));
             }
         }

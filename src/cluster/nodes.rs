@@ -160,6 +160,18 @@ impl ViewNodes {
         }
     }
 
+    /// Returns true if an operation that met `refusals` may succeed at once, under a newer view or on
+    /// a new connection (G10, G13).
+    pub(crate) async fn prepare_retry(
+        &self,
+        refusals: &[(NodeIndex, Refusal)],
+        deadline: Option<Instant>,
+    ) -> Result<bool, Error> {
+        let is_outdated = refusals.iter().any(|it| self.may_be_outdated(it));
+        let is_disconnected = refusals.iter().any(|(_, it)| it.is_disconnect());
+        Ok(is_outdated && self.catch_up(deadline).await? || is_disconnected)
+    }
+
     pub(crate) fn handles(&self) -> &[NodeHandle] {
         &self.handles
     }
@@ -232,9 +244,30 @@ impl ViewNodes {
                     self.refresh.wake();
                 }
             }
+            Err(error) if self.newest().is_none() && self.may_be_removed(from, error) => {
+                self.refresh.wake()
+            }
             _ => {}
         }
         self.handle(from).meter.on_reply(answer, took);
+    }
+
+    /// Returns true if `error` may mean that a change has removed `node`, and its server has been
+    /// stopped since (G13). That server can no longer tell this router about the newer view.
+    fn may_be_removed(&self, node: NodeIndex, error: &NodeError) -> bool {
+        let name = &self.view.member(node).name;
+        matches!(
+            error.kind(),
+            NodeErrorKind::Unreachable | NodeErrorKind::Timeout
+        ) && (self.view.next()).is_some_and(|next| next.nodes.iter().all(|it| it.name != *name))
+    }
+
+    /// Returns true if a newer view may avoid the `refusal` of `node`.
+    pub(crate) fn may_be_outdated(&self, (node, refusal): &(NodeIndex, Refusal)) -> bool {
+        match refusal {
+            Refusal::Failed(error) => self.may_be_removed(*node, error),
+            _ => refusal.is_stale(),
+        }
     }
 
     /// Returns true if `node` is joining: it is only in the new topology of a joint view.

@@ -17,7 +17,6 @@ use crate::proto::lease::{Fence, HandedOver, Key, Ttl};
 use crate::proto::lease_record::state::LeaseState;
 use crate::proto::node::message::ViewId;
 use crate::proto::operation::extend::ExtendOutcome;
-use crate::proto::operation::machine::Refusal;
 use crate::proto::operation::release::ReleaseOutcome;
 use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
@@ -341,10 +340,13 @@ impl Guard {
             if let Some(reason) = lease.check(clock::now()) {
                 return lost(reason);
             }
-            let is_stale = |(_, refusal): &(_, Refusal)| refusal.is_stale();
             restarts += 1;
-            let is_behind = refusals.iter().any(is_stale) && restarts <= MAX_EXTEND_RESTARTS;
-            if !(is_behind && view_nodes.catch_up(Some(valid_until)).await?) {
+            let may_restart = restarts <= MAX_EXTEND_RESTARTS;
+            if !(may_restart
+                && view_nodes
+                    .prepare_retry(&refusals, Some(valid_until))
+                    .await?)
+            {
                 return Err(view_nodes.no_quorum(&lease.key, kept, &placement, refusals));
             }
         }

@@ -3,7 +3,9 @@
 
 use ringlock_ring::NodeIndex;
 
-use crate::node::message::{Answer, CurrentHolder, NodeError, Reply, Request, ViewId};
+use crate::node::message::{
+    Answer, CurrentHolder, NodeError, NodeErrorKind, Reply, Request, ViewId,
+};
 use crate::quorum::{Placement, Voter, VoterSet};
 use crate::time::Instant;
 
@@ -137,6 +139,11 @@ impl Refusal {
     /// Returns true if the node serves another view, or none.
     pub fn is_stale(&self) -> bool {
         matches!(self, Self::Stale(_))
+    }
+
+    /// Returns true if the connection broke after the request was sent. A new one may work.
+    pub fn is_disconnect(&self) -> bool {
+        matches!(self, Self::Failed(error) if error.kind() == NodeErrorKind::Unreachable && !error.is_unsent())
     }
 
     /// Converts an unsuccessful or unexpected reply to a refusal.

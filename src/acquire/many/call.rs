@@ -251,7 +251,14 @@ impl AcquireAllCall {
             if granted == end {
                 break;
             }
-            let max = end.min(begun + width - under_way.len());
+            // G12: simultaneous single attempts would each get some keys, and all fail. So the first
+            // key decides which of them goes on.
+            let is_deciding = granted == 0 && self.each.retry.is_one_try();
+            let max = end.min(if is_deciding {
+                1
+            } else {
+                begun + width - under_way.len()
+            });
             let open = (begun..max).filter(|&index| won[index].is_none());
             under_way.extend(open.map(|index| {
                 let acquire_call = calls[index];

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::acquire::Acquire;
-use crate::acquire::call::{AcquireCall, MAX_RESTARTS, Turn, count_grant, record_outcome};
+use crate::acquire::call::{AcquireCall, Turn, count_grant, record_outcome};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::permits::AcquirePermit;
+use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
 use crate::acquire::wait::RetryPacer;
 use crate::clock;
@@ -29,7 +30,7 @@ use crate::proto::time::Instant;
 
 /// The maximum number of immediate retries for permits that nodes reported as free (Q3). Other
 /// clients may be competing for the same permits.
-const MAX_PICKS: u32 = 4;
+const MAX_PICKS: u32 = 16;
 
 /// The maximum number of permits that a waiter watches. In a larger semaphore, one of this many is
 /// released soon enough.
@@ -81,7 +82,10 @@ impl AcquirePermitCall {
             None
         };
         let mut pacer = RetryPacer::default();
-        let (mut attempts, mut restarts, mut picks) = (0, 0, 0);
+        let call = self.call_for(&self.semaphore);
+        let restart_by = call.restart_deadline();
+        let mut restarts = Restarts::new(self.limits, restart_by);
+        let (mut attempts, mut picks) = (0, 0);
         let mut free = Vec::new();
         loop {
             self.each.leases.lifecycle().check()?;
@@ -90,12 +94,17 @@ impl AcquirePermitCall {
                 Err(obstacle) => obstacle,
             };
             free = std::mem::take(&mut obstacle.free);
-            if restarts < MAX_RESTARTS && self.catch_up_view(&obstacle.failed).await? {
-                restarts += 1;
+            if restarts
+                .is_due(&mut obstacle.failed, call.is_last(attempts + 1))
+                .await?
+            {
                 continue;
             }
             attempts += 1;
-            if free.len() >= self.weight.into() && picks < MAX_PICKS {
+            if free.len() >= self.weight.into()
+                && picks < MAX_PICKS
+                && (picks == 0 || clock::now() < restart_by)
+            {
                 picks += 1;
                 continue;
             }
@@ -156,13 +165,6 @@ impl AcquirePermitCall {
             // Permits are held without a turn.
             Err(Blocker::Holder(_)) => Ok((None, has_waited)),
         }
-    }
-
-    /// Catches up with a newer view if that is why the attempt failed. Returns true on success.
-    async fn catch_up_view(&self, failed: &FailedAttempt) -> Result<bool, Error> {
-        let by = self.call_for(&self.semaphore).restart_deadline(failed);
-        let is_in_time = clock::now() < by;
-        Ok(failed.is_outdated && is_in_time && failed.view_nodes.catch_up(Some(by)).await?)
     }
 
     /// Waits until a permit may be free. Returns false if the deadline comes first.

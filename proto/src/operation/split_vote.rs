@@ -1,0 +1,97 @@
+//! Tells a held key from a *split vote*, in which simultaneous attempts each got a minority of the
+//! replicas and all failed (G12).
+
+use std::time::Duration;
+
+use ringlock_ring::NodeIndex;
+
+use crate::backoff::Backoff;
+use crate::lease::Holder;
+use crate::operation::acquire::Denied;
+use crate::operation::machine::Refusal;
+use crate::quorum::{Placement, VoterSet};
+use crate::time::Instant;
+
+/// How long a call retries split votes, in node timeouts. With a silent replica, each takes one.
+const MAX_RETRY_ROUNDS: u32 = 4;
+
+/// A node, and the fingerprint of the entry that it has reported.
+type Entry = (NodeIndex, Option<u32>);
+
+fn blocking_entries(denied: &Denied) -> impl Iterator<Item = Entry> {
+    denied.refusals.iter().filter_map(|(node, refusal)| {
+        let Refusal::Busy(current) = refusal else {
+            return None;
+        };
+        let holder = current.as_ref().and_then(|it| it.holder.as_ref());
+        Some((*node, holder.map(Holder::fingerprint)))
+    })
+}
+
+/// Returns true if no single holder was seen on a majority of a group, so the key may be free.
+pub fn may_be_split(placement: &Placement, denied: &Denied) -> bool {
+    !blocking_entries(denied).any(|(_, holder)| {
+        let own = blocking_entries(denied).filter(|&(_, other)| other == holder);
+        let voters: VoterSet = own.filter_map(|(node, _)| placement.voter(node)).collect();
+        placement
+            .groups()
+            .any(|group| voters.has_majority_of(group))
+    })
+}
+
+/// What a call does after a vote that [may be split](may_be_split).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SplitStep {
+    /// Attempt again at this time.
+    RetryAt(Instant),
+    /// The entries have outlasted any attempt, so the key counts as held. The rest of the holder's
+    /// majority may be on nodes that do not answer.
+    Held,
+    /// Time is up, and no holder has been found.
+    Undecided,
+}
+
+/// The split votes of one call.
+#[derive(Debug, Default)]
+pub struct SplitVotes {
+    /// When each entry was first seen, oldest first.
+    seen: Vec<(Entry, Instant)>,
+    count: u32,
+}
+
+impl SplitVotes {
+    /// Records a vote that ran from `began` to `now`. `random` is as in [`Backoff::wait`].
+    pub fn record(
+        &mut self,
+        denied: &Denied,
+        (began, now): (Instant, Instant),
+        node_timeout: Duration,
+        random: u32,
+    ) -> SplitStep {
+        let mut newest = Instant::default();
+        for entry in blocking_entries(denied) {
+            let since = self
+                .seen
+                .iter()
+                .find(|(seen, _)| *seen == entry)
+                .map(|it| it.1);
+            self.seen.extend(since.is_none().then_some((entry, now)));
+            newest = newest.max(since.unwrap_or(now));
+        }
+        if now >= newest + node_timeout {
+            return SplitStep::Held;
+        }
+        let first = self.seen.first().map_or(now, |&(_, since)| since);
+        if now >= first + MAX_RETRY_ROUNDS * node_timeout {
+            return SplitStep::Undecided;
+        }
+        // The jitter must exceed the time that an attempt takes, or the rivals collide again.
+        let base = Backoff::SPLIT.base.max(2 * now.saturating_since(began));
+        let backoff = Backoff {
+            base,
+            cap: node_timeout / 4,
+        };
+        self.count += 1;
+        SplitStep::RetryAt(now + backoff.wait(self.count, random))
+    }
+}

@@ -1,0 +1,88 @@
+//! Repeats an attempt whose failure says nothing about the key. Such a *restart* does not count
+//! toward the call's attempts, or `try_acquire` would fail on a free key.
+
+use crate::acquire::failure::FailedAttempt;
+use crate::acquire::retry::Limits;
+use crate::clock;
+use crate::error::Error;
+use crate::proto::operation::split_vote::{SplitStep, SplitVotes};
+use crate::proto::time::Instant;
+
+/// The maximum number of times that a call restarts under a newer view (G10). The view is not
+/// expected to change more often during one call.
+const MAX_VIEW_RESTARTS: u32 = 16;
+
+/// The restarts of one call.
+pub(super) struct Restarts {
+    limits: Limits,
+    /// Until when the call restarts for a newer view or a new connection.
+    deadline: Instant,
+    views: u32,
+    has_reconnected: bool,
+    splits: SplitVotes,
+}
+
+impl Restarts {
+    pub(super) fn new(limits: Limits, deadline: Instant) -> Self {
+        Self {
+            limits,
+            deadline,
+            views: 0,
+            has_reconnected: false,
+            splits: SplitVotes::default(),
+        }
+    }
+
+    /// Returns true, possibly after a short wait, if the `failed` attempt must be repeated.
+    /// `is_last` tells whether the call would otherwise give up.
+    pub(super) async fn is_due(
+        &mut self,
+        failed: &mut FailedAttempt,
+        is_last: bool,
+    ) -> Result<bool, Error> {
+        if clock::now() < self.deadline {
+            if failed.is_outdated
+                && self.views < MAX_VIEW_RESTARTS
+                && failed.view_nodes.catch_up(Some(self.deadline)).await?
+            {
+                self.views += 1;
+                return Ok(true);
+            }
+            // G13: a server closes idle connections, which a frozen process notices only now.
+            if failed.is_disconnected && !std::mem::replace(&mut self.has_reconnected, true) {
+                return Ok(true);
+            }
+        }
+        Ok(is_last && self.wait_after_split(failed).await)
+    }
+
+    /// Waits for a random time if the attempt may have lost to others that failed too (G12).
+    async fn wait_after_split(&mut self, failed: &mut FailedAttempt) -> bool {
+        let Some((key, denied)) = failed.split.take() else {
+            return false;
+        };
+        let (nodes, times) = (&failed.view_nodes, (failed.began, clock::now()));
+        let node_timeout = nodes.node_timeout(self.limits.ttl);
+        match self
+            .splits
+            .record(&denied, times, node_timeout, rand::random())
+        {
+            SplitStep::RetryAt(time) => {
+                let is_in_time = self
+                    .limits
+                    .answer_by()
+                    .is_none_or(|limit| time < limit.max(self.deadline));
+                if is_in_time {
+                    clock::sleep_until(time).await;
+                }
+                is_in_time
+            }
+            SplitStep::Held => false,
+            SplitStep::Undecided => {
+                let placement = nodes.view.place(&key);
+                failed.error = nodes.no_quorum(&key, denied.granted, &placement, denied.refusals);
+                false
+            }
+        }
+    }
+}
