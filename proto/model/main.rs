@@ -33,6 +33,7 @@
 //! - `wait_queue`: the order of waiting processes (a separate model)
 //! - `shared_probes`: probes that operations share (a separate model)
 //! - `split_votes`: simultaneous try-locks (a separate model)
+//! - `bare_majority`: the confirmation of a contended grant (a separate model)
 //! - `grace`: scenarios in which a key stays locked for a while after a lapse
 //! - `mid_extend`: scenarios in which a lease ends during an extend
 //! - `wider`: scenarios with wider bounds, run on demand
@@ -48,6 +49,7 @@
 
 mod actions;
 mod addresses;
+mod bare_majority;
 mod bootstrap;
 mod changes;
 mod client;

@@ -368,3 +368,13 @@ mod split_votes {
         with_holders_told_apart_by_label: LabelsCompared in SPLIT_VOTES,
     }
 }
+
+/// Mutants of the confirmation of a contended grant.
+mod bare_majority {
+    use crate::bare_majority::{BARE_MAJORITY, Mutant, is_caught};
+
+    each_is_caught! { Mutant;
+        with_one_try_at_a_blocked_node: BlockedNodeForgotten in BARE_MAJORITY,
+        with_a_healed_entry_left_unconfirmed: HealUnconfirmed in BARE_MAJORITY,
+    }
+}

@@ -101,7 +101,7 @@ impl Driver {
         moment: &EventContext<'_, V>,
         mut event: Event,
     ) -> Option<Outcome> {
-        let mut reached = None;
+        let (mut reached, mut is_blocked) = (None, false);
         match &mut event {
             // Before the grant, the attempt releases its own entries.
             Event::Answered { from, step, answer } if lease.fence().is_some() => {
@@ -112,6 +112,7 @@ impl Driver {
                     if moment.is_shared {
                         ignore_loss_after_downgrade(answer);
                     }
+                    is_blocked = matches!(answer, Ok(Reply::Lost(Some(_))));
                 } else if !answer.as_ref().is_err_and(NodeError::is_unsent) {
                     reached = self.machine.placement().voter(*from);
                 }
@@ -133,8 +134,8 @@ impl Driver {
             (Some(_), Running::Permits(attempt)) => attempt.reached(),
             _ => reached.into_iter().collect(),
         };
-        if is_unconfirmed || !reached.minus(lease.base().known.vouching).is_empty() {
-            let due = lease.schedule_confirmation(moment.now);
+        if is_unconfirmed || is_blocked || !reached.minus(lease.base().known.vouching).is_empty() {
+            let due = lease.schedule_confirmation(moment.now, is_blocked);
             self.outbox.confirm = self.outbox.confirm.or(due);
         }
         effects.outcome

@@ -1,7 +1,7 @@
-//! Confirms a lease without keep-alive for which some node does not vouch (X12).
+//! Confirms a lease for which some node does not vouch (X12).
 //!
-//! A confirmation is an extend that leaves the deadline as it is. Without it, the death of one of
-//! the other nodes would keep the holder from extending the lease.
+//! A confirmation is an early renewal or, without keep-alive, an extend that leaves the deadline as
+//! it is. Until then, the death of one of the other nodes would end the lease.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,8 +47,12 @@ impl Due for Confirmation {
             return (now < retained.until).then(|| retained.until + CONFIRMATION_DELAY);
         }
         let ttl = lease.update(|lease_state| lease_state.take_confirmation(now))?;
-        // The lease records the outcome.
-        drop(lease.renew(ttl));
+        if lease.read(|lease_state| lease_state.terms().keep_alive.is_some()) {
+            lease.queue_renewal();
+        } else {
+            // The lease records the outcome.
+            drop(lease.renew(ttl));
+        }
         None
     }
 }

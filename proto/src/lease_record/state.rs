@@ -43,9 +43,15 @@ use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, VoterSet};
 use crate::time::Instant;
 
-/// How long a lease without keep-alive is held before it is confirmed (X12). A lock that is
-/// released sooner costs no further request.
+/// The shortest delay of a confirmation (X12). A lock that is released sooner costs no further
+/// request.
+const MIN_CONFIRMATION_DELAY: Duration = Duration::from_millis(2);
+
+/// The longest delay, unless a node stays blocked. A grant from a burst overstates the round trip.
 pub const CONFIRMATION_DELAY: Duration = Duration::from_millis(100);
+
+/// While another entry blocks a node, confirmations are the lease's age divided by this apart.
+const BLOCKED_BACKOFF_DIVISOR: u32 = 4;
 
 /// The keep-alive settings of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -327,16 +333,34 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         is_unconfirmed
     }
 
-    /// Returns true if nothing but a confirmation would make the remaining nodes vouch.
+    /// Returns true if the loss of a minority of the nodes could still end the lease.
     fn needs_confirmation(&self) -> bool {
-        self.is_held() && self.terms.keep_alive.is_none() && !self.record.is_vouched_by_all()
+        self.is_held() && !self.record.is_vouched_by_all()
     }
 
     /// Returns when to confirm the lease, unless that is scheduled already or not needed (X12).
-    pub(crate) fn schedule_confirmation(&mut self, now: Instant) -> Option<Instant> {
+    /// `is_blocked` tells that an extend has found another client's entry on a node.
+    pub(crate) fn schedule_confirmation(
+        &mut self,
+        now: Instant,
+        is_blocked: bool,
+    ) -> Option<Instant> {
+        // In one round trip, a rival whose attempt has failed releases its entries.
+        let mut delay = self.rtt().clamp(MIN_CONFIRMATION_DELAY, CONFIRMATION_DELAY);
+        if is_blocked {
+            delay = delay.max(now.saturating_since(self.began) / BLOCKED_BACKOFF_DIVISOR);
+            // The next renewal comes first, and must be able to schedule a prompt confirmation.
+            if self
+                .terms
+                .keep_alive
+                .is_some_and(|keep| keep.interval() <= delay)
+            {
+                return None;
+            }
+        }
         let is_new =
             self.needs_confirmation() && !std::mem::replace(&mut self.awaits_confirmation, true);
-        is_new.then(|| batched_deadline(now, CONFIRMATION_DELAY))
+        is_new.then(|| batched_deadline(now, delay))
     }
 
     /// Returns the TTL of the confirmation that is due at `now`, if one is still needed. It is
