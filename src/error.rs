@@ -14,7 +14,7 @@ pub(crate) use crate::error::node_cause::Causes;
 pub use crate::error::node_cause::{Cause, KeptOut, NodeCause};
 pub(crate) use crate::error::phrases::whole_millis;
 use crate::error::phrases::{
-    AttemptSummary, FirstExpiry, HolderName, Needed, Reached, RemainingTime,
+    AttemptSummary, FirstExpiry, HolderName, Needed, QueuePlace, Reached, RemainingTime,
 };
 #[doc(inline)]
 pub use crate::proto::lease::Loss;
@@ -380,6 +380,17 @@ fn gave_up(
     f: &mut fmt::Formatter<'_>,
 ) -> fmt::Result {
     write!(f, "gave up after {}", AttemptSummary(*attempts, *waited))?;
+    if let Error::Contended {
+        holder: Some(holder),
+        ..
+    }
+    | Error::Exhausted {
+        holder: Some(holder),
+        ..
+    } = last
+    {
+        write!(f, "{}", QueuePlace(holder.waiters_ahead()))?;
+    }
     append_source(f, last)
 }
 

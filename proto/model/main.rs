@@ -34,6 +34,7 @@
 //! - `shared_probes`: probes that operations share (a separate model)
 //! - `split_votes`: simultaneous try-locks (a separate model)
 //! - `bare_majority`: the confirmation of a contended grant (a separate model)
+//! - `late_waiters`: waiters near their deadlines (a separate model)
 //! - `grace`: scenarios in which a key stays locked for a while after a lapse
 //! - `mid_extend`: scenarios in which a lease ends during an extend
 //! - `wider`: scenarios with wider bounds, run on demand
@@ -63,6 +64,7 @@ mod fences;
 mod forgotten;
 mod grace;
 mod interrupted_forces;
+mod late_waiters;
 mod lease;
 mod losses;
 mod lowered_epochs;

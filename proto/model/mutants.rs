@@ -378,3 +378,12 @@ mod bare_majority {
         with_a_healed_entry_left_unconfirmed: HealUnconfirmed in BARE_MAJORITY,
     }
 }
+
+/// Mutants of waiters near their deadlines.
+mod late_waiters {
+    use crate::late_waiters::{LATE_WAITERS, Mutant, is_caught};
+
+    each_is_caught! { Mutant;
+        with_a_race_for_every_release: AlwaysRaces in LATE_WAITERS,
+    }
+}

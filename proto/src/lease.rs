@@ -411,6 +411,7 @@ pub struct Holder {
     shared: bool,
     /// Not compared, because two leases with the same label and note count as one holder.
     fingerprint: Uncompared<u32>,
+    waiters_ahead: Uncompared<u8>,
 }
 
 impl Holder {
@@ -468,6 +469,19 @@ impl Holder {
     /// Returns a hash that tells the entries of different attempts apart. All readers have the same.
     pub(crate) fn fingerprint(&self) -> u32 {
         self.fingerprint.0
+    }
+
+    /// Returns how many processes were queued between this holder and a call that gave up, up to 255.
+    /// The count is kept here because the error variants cannot gain a field.
+    #[doc(hidden)]
+    pub fn waiters_ahead(&self) -> u8 {
+        self.waiters_ahead.0
+    }
+
+    /// Sets [`Self::waiters_ahead`].
+    #[doc(hidden)]
+    pub fn set_waiters_ahead(&mut self, waiters: usize) {
+        self.waiters_ahead.0 = u8::try_from(waiters).unwrap_or(u8::MAX);
     }
 
     /// Marks the holder's entry as having no expiry.

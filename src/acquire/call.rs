@@ -338,7 +338,7 @@ impl AcquireCall<'_> {
                 };
                 if !goes_on {
                     events::attempts(attempts);
-                    return Err(self.give_up(attempts, error));
+                    return Err(self.give_up(attempts, waiter.explain(error)));
                 }
                 before = Some(error);
                 attempts += 1;

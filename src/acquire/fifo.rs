@@ -7,16 +7,18 @@
 //!
 //! A waiter is in one of three states:
 //! - **Competing**: it is the head, its node has not answered yet, or there is no usable queue.
-//! - **Behind**: it makes no attempt, and evicts a head that does not take the free key.
+//! - **Behind**: it evicts a head that does not take the free key, and races the head only near its
+//!   own deadline.
 //! - **Attempting**: it keeps its place, and reads its position again if the attempt fails.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::acquire::retry::Limits;
 use crate::acquire::wait::{Conflict, RetryPacer, unprompted_retry_delay};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
+use crate::error::Error;
 use crate::node::WatchEvent;
 use crate::node::wait_queue::{Join, QueueEntry, QueueStatus, SavedEntry};
 use crate::proto::lease::Key;
@@ -41,6 +43,9 @@ const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// whose head would always be faster.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A call may race the head for this long before its deadline, or for half of a shorter wait.
+const MAX_RACE_TIME: Duration = Duration::from_secs(1);
+
 /// A call that has waited this long inside its process may extend the process's turn. Otherwise
 /// many short calls of one process would each wait for a whole hold of every other process.
 pub(super) const BACKLOG_DELAY: Duration = Duration::from_secs(1);
@@ -59,6 +64,8 @@ pub(super) fn may_have_waiters(view_nodes: &ViewNodes, key: &Key, probe: bool) -
 /// local caller, or leaves the queue if there is none.
 pub(super) struct Waiter<'a> {
     key: &'a Key,
+    /// The keys whose release ends a wait: `key` itself, or permits of that semaphore.
+    pub(super) watched: Arc<[Key]>,
     limits: Limits,
     life: &'a Lifecycle,
     /// `None` for a call that follows its own retry schedule, and does not queue.
@@ -71,6 +78,12 @@ pub(super) struct Waiter<'a> {
     saved: Weak<SavedEntry>,
     /// The call makes no attempt out of turn before this time.
     yields_until: Instant,
+    /// The last known position, unless the waiter is the head.
+    position: Option<Position>,
+    /// Whether the queue advanced between the last two positions.
+    has_advanced: bool,
+    /// Whether the current attempt races the head, which is then not to blame for losing.
+    is_racing: bool,
 }
 
 impl Drop for Waiter<'_> {
@@ -92,6 +105,10 @@ impl<'a> Waiter<'a> {
         let inherited = saved.upgrade().and_then(|saved| saved.lock().take());
         Self {
             key,
+            watched: [key.clone()].into(),
+            position: None,
+            has_advanced: false,
+            is_racing: false,
             limits,
             life,
             profile,
@@ -108,9 +125,27 @@ impl<'a> Waiter<'a> {
     pub(super) fn on_granted(&mut self) {
         if let Some(entry) = self.entry.take()
             && let QueueStatus::Behind(position) = entry.status()
+            && !self.is_racing
         {
             entry.evict(position.head);
         }
+    }
+
+    /// Makes the waiter one for several permits.
+    pub(super) fn set_extra_permits(&mut self, extra: u8) {
+        if let Some(profile) = &mut self.profile {
+            profile.extra_permits = extra;
+        }
+    }
+
+    /// Adds the waiter's position to the error with which its call gives up.
+    pub(super) fn explain(&self, mut error: Error) -> Error {
+        if let Error::Contended { holder, .. } | Error::Exhausted { holder, .. } = &mut error
+            && let Some((holder, position)) = holder.as_mut().zip(self.position)
+        {
+            holder.set_waiters_ahead(position.ahead);
+        }
+        error
     }
 
     /// Joins an existing queue before the call's first attempt (U3). Returns false if there is
@@ -126,7 +161,9 @@ impl<'a> Waiter<'a> {
             self.yields_until = now + deadline.saturating_since(now) / 2;
         }
         let last_attempt = self.last_attempt_at(view_nodes);
-        self.join_next_node(view_nodes, Join::IfNotEmpty);
+        if self.entry.is_none() {
+            self.join_next_node(view_nodes, Join::IfNotEmpty);
+        }
         let limit = last_attempt.min(now + view_nodes.node_timeout(self.limits.ttl));
         let status = clock::within(Some(limit), self.answer(view_nodes, Join::IfNotEmpty)).await;
         matches!(status, Some(QueueStatus::Head | QueueStatus::Behind(_)))
@@ -141,7 +178,8 @@ impl<'a> Waiter<'a> {
         conflict: &Conflict,
         deadline: Option<Instant>,
     ) -> bool {
-        let (life, keys) = (self.life, std::slice::from_ref(self.key));
+        let (life, keys) = (self.life, &Arc::clone(&self.watched));
+        self.is_racing = false;
         if self.profile.is_none() || !conflict.is_contention() {
             return pacer.wait(life, view_nodes, keys, conflict, deadline).await;
         }
@@ -198,7 +236,8 @@ impl<'a> Waiter<'a> {
     /// Waits until no waiter is known to be ahead, and evicts stalled heads meanwhile (U4).
     async fn reach_head(&mut self, view_nodes: &ViewNodes) {
         // A node that stops answering must not keep the waiter from a free key.
-        let timeout = head_timeout(self.profile.unwrap_or_default());
+        let own = self.profile.unwrap_or_default();
+        let (timeout, races_from) = (head_timeout(own), self.races_from());
         while let Some(status @ QueueStatus::Behind(position)) = clock::within(
             Some(clock::now() + timeout),
             self.answer(view_nodes, Join::Always),
@@ -206,10 +245,19 @@ impl<'a> Waiter<'a> {
         .await
             && let Some(entry) = &mut self.entry
         {
+            let race = async {
+                clock::sleep_until(races_from).await;
+                let conflict = assumed_conflict(view_nodes, self.key, own);
+                conflict.until_free(view_nodes, &self.watched, 0).await
+            };
             tokio::select! {
                 biased;
                 _ = entry.changed_from(status) => continue,
-                is_overdue = until_head_is_overdue(view_nodes, self.key, position) => {
+                Some(WatchEvent::Changed) = race, if self.has_advanced => {
+                    (self.is_racing, self.has_advanced) = (true, false);
+                    return;
+                }
+                is_overdue = until_head_is_overdue(view_nodes, self.key, &self.watched, position) => {
                     if !is_overdue {
                         return;
                     }
@@ -219,6 +267,7 @@ impl<'a> Waiter<'a> {
             // current head gets its own timeout.
             entry.evict(position.head);
             entry.refresh();
+            self.has_advanced = false;
         }
     }
 
@@ -235,6 +284,16 @@ impl<'a> Waiter<'a> {
                 QueueStatus::Unused => self.entry = None,
                 _ => self.is_ordered = true,
             }
+            let position = match status {
+                QueueStatus::Behind(position) => Some(position),
+                _ => None,
+            };
+            if position != self.position {
+                self.has_advanced = position
+                    .zip(self.position)
+                    .is_some_and(|(new, old)| new.has_advanced_from(old));
+            }
+            self.position = position;
             return status;
         }
         QueueStatus::Unavailable
@@ -254,6 +313,14 @@ impl<'a> Waiter<'a> {
         });
     }
 
+    /// Returns from when the call may race the head for a released key (U5).
+    fn races_from(&self) -> Instant {
+        self.limits.deadline.map_or(Instant::MAX, |deadline| {
+            let wait = deadline.saturating_since(self.limits.started);
+            (deadline - MAX_RACE_TIME.min(wait / 2)).max(self.yields_until)
+        })
+    }
+
     /// Returns when the call makes its last attempt out of turn: early enough for an answer.
     fn last_attempt_at(&self, view_nodes: &ViewNodes) -> Instant {
         self.limits.deadline.map_or(Instant::MAX, |deadline| {
@@ -262,6 +329,13 @@ impl<'a> Waiter<'a> {
             (deadline - lead.min(view_nodes.node_timeout(self.limits.ttl))).max(self.yields_until)
         })
     }
+}
+
+/// Returns what blocks `waiter`, as far as that can be known without an attempt.
+fn assumed_conflict(view_nodes: &ViewNodes, key: &Key, waiter: WaiterProfile) -> Conflict {
+    let mut conflict = Conflict::busy_everywhere(&view_nodes.view.place(key));
+    conflict.need_extra_keys(waiter.extra_permits);
+    conflict
 }
 
 fn head_timeout(head: WaiterProfile) -> Duration {
@@ -273,10 +347,17 @@ fn head_timeout(head: WaiterProfile) -> Duration {
 ///
 /// The key may be held again by then. That proves nothing about the head: a caller outside the
 /// queue may have taken it.
-async fn until_head_is_overdue(view_nodes: &ViewNodes, key: &Key, position: Position) -> bool {
-    let conflict = Conflict::busy_everywhere(&view_nodes.view.place(key));
-    let event = conflict.until_read_free(view_nodes, key).await;
-    let mut delay = head_timeout(WaiterProfile::from_id(position.head));
+async fn until_head_is_overdue(
+    view_nodes: &ViewNodes,
+    key: &Key,
+    watched: &[Key],
+    position: Position,
+) -> bool {
+    let head = WaiterProfile::from_id(position.head);
+    let event = assumed_conflict(view_nodes, key, head)
+        .until_free(view_nodes, watched, 1)
+        .await;
+    let mut delay = head_timeout(head);
     if event == Some(WatchEvent::Changed) {
         // The key was in use, so the queue is probably moving.
         let between = u32::try_from(position.ahead - 1).unwrap_or(u32::MAX);

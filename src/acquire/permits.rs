@@ -169,9 +169,8 @@ settings! {
 impl AcquirePermit {
     /// Sets the number of permits to acquire, all or nothing. Defaults to one.
     ///
-    /// No permits are reserved for a waiting call, so callers that take single permits can starve
-    /// it. A call holds none of its permits while it waits, so request all that you need in one
-    /// call.
+    /// Later callers queue behind a call that waits for several permits. A call holds none of its
+    /// permits while it waits, so request all that you need in one call.
     pub fn weight(mut self, permits: u16) -> Self {
         self.weight = permits;
         self

@@ -115,6 +115,8 @@ pub(crate) struct Conflict {
     needs_long_backoff: bool,
     /// Whether readers, or the intent of a writer that waits for them, block the key.
     is_shared: bool,
+    /// How many of the watched keys must become free. A call for several permits needs several.
+    needed: usize,
 }
 
 impl Conflict {
@@ -153,6 +155,7 @@ impl Conflict {
                 .min(),
             owners: owners(placement, refusals),
             was_split: granted > 0,
+            needed: 1,
             needs_long_backoff: refusals.iter().any(|(_, refusal)| {
                 is_overload(refusal) || busy.is_empty() && serves_no_view(refusal)
             }),
@@ -170,29 +173,43 @@ impl Conflict {
         }
     }
 
+    /// Makes the waiter wait for `extra` more keys than one.
+    pub(super) fn need_extra_keys(&mut self, extra: u8) {
+        self.needed = 1 + usize::from(extra);
+    }
+
+    /// Makes the waiter try again within `delay`, even if it is not notified.
+    pub(super) fn retry_within(&mut self, delay: Duration) {
+        self.free_in = Some(self.free_in.map_or(delay, |free_in| free_in.min(delay)));
+    }
+
     /// Returns true if other holders, and not an outage, have blocked the attempt.
     pub(super) fn is_contention(&self) -> bool {
         let out_of_reach = self.blocked.minus(self.reachable);
         !self.busy.is_empty() && !self.placement.is_blocked_by(out_of_reach)
     }
 
-    /// Waits until a read finds `key` free. Returns [`WatchEvent::Free`] if the first read did,
-    /// and `None` if the key cannot be watched.
-    pub(super) async fn until_read_free(
+    /// Waits until `keys` may be free, and `free_reads` reads have confirmed that. Returns
+    /// [`WatchEvent::Free`] if they were free from the start, and `None` if they cannot be watched.
+    pub(super) async fn until_free(
         &self,
         view_nodes: &ViewNodes,
-        key: &Key,
+        keys: &[Key],
+        free_reads: u32,
     ) -> Option<WatchEvent> {
-        let keys = std::slice::from_ref(key);
-        let event = self.freed(view_nodes, keys, self.watch(view_nodes, keys)?, 1);
+        let event = self.freed(view_nodes, keys, self.watch(view_nodes, keys)?, free_reads);
         Some(event.await).filter(|&event| event != WatchEvent::Lost)
     }
 
-    /// Watches for any one of `keys` to become free. Returns `None` if none can be watched.
-    fn watch(&self, view_nodes: &ViewNodes, keys: &[Key]) -> Option<AnyWatch> {
+    /// Watches for enough of `keys` to become free. Returns `None` if too few can be watched.
+    fn watch(&self, view_nodes: &ViewNodes, keys: &[Key]) -> Option<KeysWatch> {
         let watch = |key| self.watch_one(view_nodes, key);
         let watches: Vec<_> = keys.iter().filter_map(watch).collect();
-        (!watches.is_empty()).then_some(AnyWatch(watches))
+        (watches.len() >= self.needed).then_some(KeysWatch {
+            watches,
+            needed: self.needed,
+            event: WatchEvent::Free,
+        })
     }
 
     /// Watches every blocked node that could be part of a quorum. Watching a bare majority is not
@@ -253,7 +270,7 @@ impl Conflict {
         &self,
         view_nodes: &ViewNodes,
         keys: &[Key],
-        mut watching: AnyWatch,
+        mut watching: KeysWatch,
         free_reads: u32,
     ) -> WatchEvent {
         let mut seen = WatchEvent::Free;
@@ -352,26 +369,38 @@ impl Future for QuorumWatch {
     }
 }
 
-/// The watches of several keys. Resolves when one key may be free, or all watches are lost.
-struct AnyWatch(Vec<QuorumWatch>);
+/// The watches of several keys. Resolves when enough keys may be free, or too many watches are lost.
+struct KeysWatch {
+    watches: Vec<QuorumWatch>,
+    needed: usize,
+    event: WatchEvent,
+}
 
-impl Future for AnyWatch {
+impl Future for KeysWatch {
     type Output = WatchEvent;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<WatchEvent> {
-        let mut seen = None;
-        self.0
-            .retain_mut(|watching| match Pin::new(watching).poll(context) {
-                Poll::Pending => true,
-                Poll::Ready(event) => {
-                    seen = seen.or((event != WatchEvent::Lost).then_some(event));
-                    false
+        let Self {
+            watches,
+            needed,
+            event,
+        } = &mut *self;
+        watches.retain_mut(|watching| {
+            let polled = Pin::new(watching).poll(context);
+            if let Poll::Ready(seen @ (WatchEvent::Free | WatchEvent::Changed)) = polled
+                && *needed > 0
+            {
+                *needed -= 1;
+                if seen == WatchEvent::Changed {
+                    *event = seen;
                 }
-            });
-        match seen {
-            Some(event) => Poll::Ready(event),
-            None if self.0.is_empty() => Poll::Ready(WatchEvent::Lost),
-            None => Poll::Pending,
+            }
+            polled.is_pending()
+        });
+        match *needed {
+            0 => Poll::Ready(*event),
+            needed if watches.len() < needed => Poll::Ready(WatchEvent::Lost),
+            _ => Poll::Pending,
         }
     }
 }

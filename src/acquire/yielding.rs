@@ -12,15 +12,19 @@ use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::ticket::Ticket;
 use crate::proto::node::wait_queue::WaiterProfile;
 
-impl AcquireCall<'_> {
+impl<'a> AcquireCall<'a> {
     fn may_queue(&self) -> bool {
         self.call.retry.is_event_driven() && !self.bypasses_queue()
     }
 
-    pub(super) fn waiter(&self, turn: &Turn, rtt: Duration) -> Box<Waiter<'_>> {
+    pub(super) fn waiter(&self, turn: &Turn, rtt: Duration) -> Box<Waiter<'a>> {
         let life = self.call.leases.lifecycle();
         let is_reader = self.call.is_shared();
-        let profile = self.may_queue().then_some(WaiterProfile { is_reader, rtt });
+        let profile = self.may_queue().then_some(WaiterProfile {
+            is_reader,
+            rtt,
+            extra_permits: 0,
+        });
         let saved = turn.as_ref().map(Ticket::saved_entry).unwrap_or_default();
         Box::new(Waiter::new(self.key, self.limits, life, profile, saved))
     }

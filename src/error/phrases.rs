@@ -84,6 +84,20 @@ impl fmt::Display for AttemptSummary {
     }
 }
 
+/// The number of processes that were ahead of a call in the wait queue when it gave up.
+pub(super) struct QueuePlace(pub(super) u8);
+
+impl fmt::Display for QueuePlace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            0 => Ok(()),
+            1 => f.write_str(", in the wait queue behind 1 other process"),
+            u8::MAX => f.write_str(", in the wait queue behind hundreds of other processes"),
+            ahead => write!(f, ", in the wait queue behind {ahead} other processes"),
+        }
+    }
+}
+
 /// Truncates a duration to whole milliseconds, for display.
 pub(crate) fn whole_millis(span: Duration) -> Duration {
     Duration::from_millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))

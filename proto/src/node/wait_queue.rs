@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 /// Identifies a waiter among all processes. In hex digits: 16 for its process, 1 that marks a
-/// reader, 3 for its round-trip time in milliseconds, and 12 for its number in the process.
+/// reader, 3 for its round-trip time in milliseconds, 2 for its extra permits, and 10 for its
+/// number in the process.
 pub type WaiterId = u128;
 
 /// The longest round-trip time that a waiter can claim. It bounds the wait for a dead head.
@@ -19,6 +20,8 @@ pub struct WaiterProfile {
     pub is_reader: bool,
     /// How long the waiter's last attempt took.
     pub rtt: Duration,
+    /// How many permits beyond the first must be free before the waiter can proceed.
+    pub extra_permits: u8,
 }
 
 impl WaiterProfile {
@@ -27,7 +30,8 @@ impl WaiterProfile {
         WaiterId::from(process) << 64
             | WaiterId::from(self.is_reader) << 60
             | self.rtt.min(MAX_RTT).as_millis() << 48
-            | WaiterId::from(number % (1 << 48))
+            | WaiterId::from(self.extra_permits) << 40
+            | WaiterId::from(number % (1 << 40))
     }
 
     /// Extracts the profile from an id.
@@ -35,6 +39,7 @@ impl WaiterProfile {
         Self {
             is_reader: id >> 60 & 0xf == 1,
             rtt: Duration::from_millis((id >> 48 & 0xfff) as u64).min(MAX_RTT),
+            extra_permits: (id >> 40) as u8,
         }
     }
 }
@@ -48,6 +53,14 @@ pub struct Position {
     pub ahead: usize,
     /// The first waiter.
     pub head: WaiterId,
+}
+
+impl Position {
+    /// Returns true if the head has left the queue since `earlier`. Only then may a waiter near its
+    /// deadline race the new head, so that the queue keeps moving (U5).
+    pub fn has_advanced_from(self, earlier: Self) -> bool {
+        self.head != earlier.head && self.ahead < earlier.ahead
+    }
 }
 
 /// The waiters of one key, sorted by ticket and then by id.

@@ -2,15 +2,17 @@
 //!
 //! A caller first tries to take free permits. If too few are free, it waits in the semaphore's
 //! local queue, where one caller at a time asks the nodes and later callers line up behind it.
-//! Unlike locks, semaphores have no FIFO queue between processes.
+//! That caller takes its place among the waiting processes as it would for a lock (`fifo.rs`).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 
 use crate::acquire::Acquire;
 use crate::acquire::call::{AcquireCall, Turn, count_grant, record_outcome};
 use crate::acquire::failure::FailedAttempt;
+use crate::acquire::fifo::{self, Waiter};
 use crate::acquire::permits::AcquirePermit;
 use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
@@ -24,6 +26,7 @@ use crate::lease::local_queue::queue::Blocker;
 use crate::lease::operation::Operation;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Key, Permit};
+use crate::proto::lease_record::state::LeaseState;
 use crate::proto::operation::permits::{PermitAttempt, PermitChoice, PermitGrant};
 use crate::proto::operation::running::{Outcome, Running};
 use crate::proto::time::Instant;
@@ -32,9 +35,11 @@ use crate::proto::time::Instant;
 /// clients may be competing for the same permits.
 const MAX_PICKS: u32 = 16;
 
-/// The maximum number of permits that a waiter watches. In a larger semaphore, one of this many is
-/// released soon enough.
+/// The maximum number of permits that a waiter watches.
 const MAX_WATCHED_PERMITS: u16 = 64;
+
+/// How often the first waiter of a larger semaphore tries for the permits that it does not watch.
+const UNWATCHED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One acquire call for permits.
 struct AcquirePermitCall {
@@ -76,11 +81,15 @@ impl AcquirePermit {
 
 impl AcquirePermitCall {
     async fn win(&self) -> Result<Vec<Guard>, Error> {
-        let mut turn = if self.has_local_waiters() {
-            self.turn().await?.0
-        } else {
-            None
-        };
+        let queue = self.queue();
+        // The waiter is dropped first, so that the next turn can inherit its place.
+        let mut turn = None;
+        let mut waiter = None;
+        if !self.each.retry.is_one_try() && self.has_waiters(&queue) {
+            let has_waited;
+            (turn, has_waited) = self.turn().await?;
+            waiter = self.yield_to_others(&queue, &mut turn, has_waited).await?;
+        }
         let mut pacer = RetryPacer::default();
         let call = self.call_for(&self.semaphore);
         let restart_by = call.restart_deadline();
@@ -90,7 +99,15 @@ impl AcquirePermitCall {
         loop {
             self.each.leases.lifecycle().check()?;
             let mut obstacle = match self.attempt(&free).await? {
-                Ok(guards) => return Ok(guards),
+                Ok(guards) => {
+                    if let Some(waiter) = &mut waiter {
+                        waiter.on_granted();
+                    }
+                    if let Some(ticket) = &mut turn {
+                        ticket.streak.count(guards[0].lease().read(LeaseState::rtt));
+                    }
+                    return Ok(guards);
+                }
                 Err(obstacle) => obstacle,
             };
             free = std::mem::take(&mut obstacle.free);
@@ -118,28 +135,73 @@ impl AcquirePermitCall {
                 let has_waited;
                 (turn, has_waited) = self.turn().await?;
                 if has_waited {
+                    waiter = self.yield_to_others(&queue, &mut turn, has_waited).await?;
                     continue;
                 }
             }
             if let Some(ticket) = &mut turn {
                 ticket.failed(&error);
             }
-            let wait = self.wait(&mut pacer, &obstacle);
+            let waiter = waiter.get_or_insert_with(|| {
+                self.call_for(&queue)
+                    .waiter(&turn, obstacle.failed.elapsed())
+            });
+            let wait = self.wait(waiter, &mut pacer, &mut obstacle);
             if !self.each.leases.suspended(wait).await? {
-                return Err(give_up(error));
+                return Err(give_up(waiter.explain(error)));
             }
         }
     }
 
-    /// Returns the key of the semaphore's local queue.
+    /// Returns the key of the semaphore's local queue and wait queue.
     fn queue(&self) -> Key {
         self.semaphore.permit(Permit::Any)
     }
 
-    /// Returns true if the call must queue behind local callers that are already waiting.
-    fn has_local_waiters(&self) -> bool {
-        let queues = &self.each.leases.queues;
-        !self.each.retry.is_one_try() && queues.last_failure(&self.queue()).is_some()
+    /// Returns true if callers of this or another process may be waiting already.
+    fn has_waiters(&self, queue: &Key) -> bool {
+        let leases = &self.each.leases;
+        leases.queues.last_failure(queue).is_some()
+            || fifo::may_have_waiters(&leases.nodes(), queue, true)
+    }
+
+    /// Waits behind the processes that are queued for the semaphore, if there are any (U8).
+    async fn yield_to_others<'a>(
+        &'a self,
+        queue: &'a Key,
+        turn: &mut Turn,
+        has_waited: bool,
+    ) -> Result<Option<Box<Waiter<'a>>>, Error> {
+        let (leases, view_nodes) = (&self.each.leases, self.each.leases.nodes());
+        let streak = turn
+            .as_ref()
+            .map(|ticket| ticket.streak)
+            .unwrap_or_default();
+        // Callers that have waited together share their process's turn while permits are free.
+        // Otherwise a large semaphore would grant only one permit per pass through the queue.
+        let shares_turn = has_waited && streak.may_continue(leases.defaults.max_local_handoffs);
+        if shares_turn || !fifo::may_have_waiters(&view_nodes, queue, false) {
+            return Ok(None);
+        }
+        let permits = self.limit(&view_nodes)?;
+        let mut waiter = self.call_for(queue).waiter(turn, streak.rtt());
+        self.watch_permits(&mut waiter, permits);
+        let _waiting = leases.counters().waiting.enter();
+        let wait = async {
+            if waiter.follow(&view_nodes).await {
+                if let Some(ticket) = turn {
+                    ticket.failed(&Error::Exhausted {
+                        key: self.semaphore.clone(),
+                        permits,
+                        holder: None,
+                        remaining: None,
+                    });
+                }
+                waiter.wait_for_turn(&view_nodes).await;
+            }
+        };
+        leases.suspended(wait).await?;
+        Ok(Some(waiter))
     }
 
     /// Returns the single-key call for `key`, which names a permit or the semaphore's queue.
@@ -168,39 +230,63 @@ impl AcquirePermitCall {
     }
 
     /// Waits until a permit may be free. Returns false if the deadline comes first.
-    async fn wait(&self, pacer: &mut RetryPacer, obstacle: &Refused) -> bool {
+    async fn wait(
+        &self,
+        waiter: &mut Waiter<'_>,
+        pacer: &mut RetryPacer,
+        obstacle: &mut Refused,
+    ) -> bool {
         let _waiting = self.each.leases.counters().waiting.enter();
         let Refused { failed, limit, .. } = obstacle;
-        let first = rand::random_range(0..*limit);
-        let watched = (0..*limit.min(&MAX_WATCHED_PERMITS)).map(|offset| (first + offset) % limit);
-        let watched = watched.map(|number| self.semaphore.permit(Permit::Number(number)));
-        let watched: Vec<Key> = watched.collect();
-        let life = self.each.leases.lifecycle();
-        let (view_nodes, conflict) = (&failed.view_nodes, &failed.conflict);
-        let deadline = self.limits.deadline;
-        pacer
-            .wait(life, view_nodes, &watched, conflict, deadline)
+        failed
+            .conflict
+            .need_extra_keys(self.watch_permits(waiter, *limit));
+        if *limit > MAX_WATCHED_PERMITS {
+            failed.conflict.retry_within(UNWATCHED_RETRY_INTERVAL);
+        }
+        waiter
+            .wait(
+                pacer,
+                &failed.view_nodes,
+                &failed.conflict,
+                self.limits.deadline,
+            )
             .await
+    }
+
+    /// Chooses the permits that `waiter` watches. Returns how many beyond one must become free.
+    fn watch_permits(&self, waiter: &mut Waiter<'_>, limit: u16) -> u8 {
+        let (first, count) = (rand::random_range(0..limit), limit.min(MAX_WATCHED_PERMITS));
+        let permit = |offset| {
+            self.semaphore
+                .permit(Permit::Number((first + offset) % limit))
+        };
+        waiter.watched = (0..count).map(permit).collect();
+        let extra = (self.weight.min(count) - 1) as u8;
+        waiter.set_extra_permits(extra);
+        extra
+    }
+
+    /// Returns the semaphore's number of permits (Q1). Fails if the call can never be granted.
+    fn limit(&self, view_nodes: &ViewNodes) -> Result<u16, Error> {
+        let (key, weight) = (self.semaphore.clone(), self.weight);
+        match view_nodes.view.permits(&key) {
+            None => Err(Error::NoPermits { key }),
+            Some(permits) if (1..=permits).contains(&weight) => Ok(permits),
+            Some(permits) => Err(Error::Weight {
+                key,
+                weight,
+                permits,
+            }),
+        }
     }
 
     /// Makes one attempt at all requested permits, under one view and its permit limit (Q1).
     /// Prefers the permits in `free`, which nodes have reported as free.
     async fn attempt(&self, free: &[u16]) -> Result<Result<Vec<Guard>, Refused>, Error> {
         let view_nodes = self.each.leases.nodes();
-        let key = self.semaphore.clone();
-        let limit = view_nodes.view.permits(&key);
-        let Some(limit) = limit else {
-            return Err(Error::NoPermits { key });
-        };
-        let weight = self.weight;
-        if !(1..=limit).contains(&weight) {
-            return Err(Error::Weight {
-                key,
-                weight,
-                permits: limit,
-            });
-        }
-        let placement = view_nodes.view.place(&key);
+        let (limit, weight) = (self.limit(&view_nodes)?, self.weight);
+        let placement = view_nodes.view.place(&self.semaphore);
         let first = rand::random_range(0..limit);
         let choice = |first, weight| PermitChoice {
             limit,

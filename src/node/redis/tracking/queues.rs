@@ -36,6 +36,9 @@ const DENIAL_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The most keys that are remembered as contended. Forgetting one only costs fairness.
 const MAX_CONTENDED: usize = 4096;
 
+/// How often a process that keeps taking permits asks whether others are queued for them.
+const SEMAPHORE_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The length of a waiter's id in hex digits.
 const ID_DIGITS: usize = 32;
 
@@ -64,6 +67,8 @@ pub(super) struct Queues {
     by_key: HashMap<Key, WaiterId>,
     /// Keys that other processes may be queued for.
     contended: HashSet<Key>,
+    /// The semaphores that have been probed in the current interval, and when that ends.
+    probed: (HashSet<Key>, Instant),
     /// Commands that have not been sent yet: a few per waiter.
     pub(super) outbox: Vec<QueueCommand>,
     /// Removals that the server has not confirmed yet.
@@ -86,6 +91,7 @@ impl Queues {
             waiters: Waiters::default(),
             by_key: HashMap::new(),
             contended: HashSet::new(),
+            probed: Default::default(),
             outbox: Vec::new(),
             pending_removals: 0,
             is_set_up: false,
@@ -150,6 +156,17 @@ impl Queues {
     fn send(&mut self, command: QueueCommand) {
         self.set_up();
         self.outbox.extend([QueueCommand::SkipTracking, command]);
+    }
+
+    /// Asks whether `key` has a queue. Returns false for a semaphore that was probed just before.
+    pub(super) fn probe(&mut self, key: &Key, now: Instant) -> bool {
+        if now >= self.probed.1 {
+            self.probed = (HashSet::new(), now + SEMAPHORE_PROBE_INTERVAL);
+        }
+        let is_due = key.as_permit().is_none() || self.probed.0.insert(key.clone());
+        self.outbox
+            .extend(is_due.then(|| QueueCommand::Probe(key.clone())));
+        is_due
     }
 
     pub(super) fn is_contended(&self, key: &Key) -> bool {

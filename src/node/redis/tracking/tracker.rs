@@ -376,8 +376,10 @@ impl WaitQueues for Tracker {
         }
         let is_contended = state.queues.is_contended(key);
         // A join writes the waiter hint, so a tracked hint announces a new queue by itself.
-        if probe && (is_contended || !state.hints.waiter_hints.is_tracked_as_absent(key)) {
-            state.queues.outbox.push(QueueCommand::Probe(key.clone()));
+        if probe
+            && (is_contended || !state.hints.waiter_hints.is_tracked_as_absent(key))
+            && state.queues.probe(key, clock::now())
+        {
             self.changed.notify_one();
         }
         (!state.is_unreachable).then_some(is_contended)
