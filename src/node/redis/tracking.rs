@@ -7,6 +7,7 @@
 //! The same connection carries the FIFO queues of waiting processes (`queues`), waiter hints
 //! (`hints`), and recalls of retained leases in both directions (`recalls`).
 
+mod absent_keys;
 pub(crate) mod hints;
 mod queues;
 mod recalls;

@@ -117,12 +117,10 @@ impl MarkerCache {
         };
     }
 
-    /// Invalidates the cached state of `key`.
-    pub(super) fn changed(&mut self, key: &Key) {
+    /// Invalidates the cached state of `key`. Returns false if nothing was cached.
+    pub(super) fn changed(&mut self, key: &Key) -> bool {
         // The reply to a read in flight is newer than this invalidation.
-        if self.known.get(key) != Some(&Marker::Asked) {
-            self.known.remove(key);
-        }
+        self.known.get(key) == Some(&Marker::Asked) || self.known.remove(key).is_some()
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 
+use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::clock;
@@ -15,6 +16,7 @@ use crate::node::redis::connection::stream::Stream;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{MAX_REPLY, Replies, Value, reply_len};
+use crate::node::redis::tracking::absent_keys::encode_untrack;
 use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
 use crate::node::redis::tracking::queues::QueueCommand;
 use crate::node::redis::tracking::recalls::channel;
@@ -38,6 +40,24 @@ pub(super) struct TrackingConnection<'a> {
     idle_at: Instant,
     /// The router ID whose recalls this connection is subscribed to.
     subscribed: Option<RecallId>,
+    /// Whether a command may have been written in part, so that no other can follow.
+    is_writing: bool,
+}
+
+impl Drop for TrackingConnection<'_> {
+    /// Untracks the absent keys if that needs no wait, because the process may be exiting.
+    fn drop(&mut self) {
+        let mut names = self.tracker.state.lock().absent.all();
+        names.extend(
+            self.asked
+                .iter()
+                .filter_map(|(ask, _)| self.tracker.tracked_name(ask)),
+        );
+        let mut out = Vec::new();
+        if !self.is_writing && encode_untrack(&names, &mut out) > 0 {
+            let _ = self.write(&out).now_or_never();
+        }
+    }
 }
 
 impl<'a> TrackingConnection<'a> {
@@ -61,6 +81,7 @@ impl<'a> TrackingConnection<'a> {
             opened_at,
             idle_at: clock::now() + IDLE_TIMEOUT,
             subscribed: None,
+            is_writing: false,
         })
     }
 
@@ -74,9 +95,12 @@ impl<'a> TrackingConnection<'a> {
             }
             self.ask().await?;
             let stalled_at = self.asked.front().map(|&(_, at)| at + REPLY_TIMEOUT);
-            let next_reread = self.tracker.state.lock().hints.next_reread_at();
+            let due = {
+                let state = self.tracker.state.lock();
+                [state.hints.next_reread_at(), state.absent.next_sweep()]
+            };
             let ends_at = stalled_at.unwrap_or(self.idle_at);
-            let timer = clock::sleep_until(next_reread.map_or(ends_at, |at| at.min(ends_at)));
+            let timer = clock::sleep_until(due.into_iter().flatten().fold(ends_at, Instant::min));
             tokio::select! {
                 biased;
                 read = self.stream.read_buf(&mut self.read) => {
@@ -131,10 +155,15 @@ impl<'a> TrackingConnection<'a> {
             state.hints.purge(is_watched);
             wanted
         };
-        if wanted.is_empty() {
+        let mut out = Vec::new();
+        let untracks = encode_untrack(&self.tracker.take_unused_keys(now), &mut out);
+        self.asked.extend(std::iter::repeat_n(
+            (TrackingCommand::Untrack, now),
+            untracks,
+        ));
+        if wanted.is_empty() && out.is_empty() {
             return Ok(());
         }
-        let mut out = Vec::new();
         for ask in wanted {
             if matches!(&ask, TrackingCommand::Watch(key, _) if !is_watched(key)) {
                 continue;
@@ -143,38 +172,33 @@ impl<'a> TrackingConnection<'a> {
             self.asked.push_back((ask, now));
         }
         self.idle_at = now + IDLE_TIMEOUT;
-        let sent = async {
-            self.stream.write_all(&out).await?;
-            self.stream.flush().await
-        };
-        match clock::within(Some(now + REPLY_TIMEOUT), sent).await {
+        match clock::within(Some(now + REPLY_TIMEOUT), self.write(&out)).await {
             Some(sent) => sent.map_err(|error| unreachable(&self.tracker.address, &error)),
             None => Err(self.tracker.timeout_error()),
         }
     }
 
+    async fn write(&mut self, commands: &[u8]) -> io::Result<()> {
+        self.is_writing = true;
+        self.stream.write_all(commands).await?;
+        self.is_writing = false;
+        self.stream.flush().await
+    }
+
     fn encode(&self, ask: &TrackingCommand, now: Instant, out: &mut Vec<u8>) {
-        let name = |prefix: &[u8], key: &Key| [prefix, key.as_bytes()].concat();
+        let tracked = self.tracker.tracked_name(ask).unwrap_or_default();
         match ask {
-            TrackingCommand::Watch(key, _) => {
-                let prefix = match key.as_permit() {
-                    None => &self.tracker.key_prefix,
-                    Some(_) => &self.tracker.permit_prefix,
-                };
-                command(out, &[b"GET", &name(prefix, key)]);
+            TrackingCommand::Watch(..) | TrackingCommand::Interest(_) => {
+                command(out, &[b"GET", &tracked])
             }
-            TrackingCommand::Readers(key) => {
-                command(out, &[b"ZCARD", &name(&self.tracker.key_prefix, key)]);
+            TrackingCommand::Readers(_) => command(out, &[b"ZCARD", &tracked]),
+            TrackingCommand::Intent(_) | TrackingCommand::Reserved(_) => {
+                command(out, &[b"ZRANK", &tracked, INTENT])
             }
-            TrackingCommand::Interest(key) => {
-                command(out, &[b"GET", &name(&self.tracker.waiter_hint_prefix, key)]);
-            }
-            TrackingCommand::Intent(key) | TrackingCommand::Reserved(key) => {
-                let name = name(&self.tracker.key_prefix, key);
-                command(out, &[b"ZRANK", &name, INTENT]);
-            }
+            // Never queued: `ask` encodes each sweep as a whole.
+            TrackingCommand::Untrack => {}
             TrackingCommand::Hint(key) => {
-                let name = name(&self.tracker.waiter_hint_prefix, key);
+                let name = [&self.tracker.waiter_hint_prefix, key.as_bytes()].concat();
                 let ttl = WAITER_HINT_TTL.as_millis().to_string();
                 // U6: `1` suspends the queue, and `q` must not replace it.
                 if self.tracker.state.lock().queues.is_denied(now) {
@@ -229,7 +253,13 @@ impl<'a> TrackingConnection<'a> {
         let oldest = self.asked.pop_front();
         let (ask, _) = oldest.ok_or_else(|| malformed_reply("nothing"))?;
         let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
+        if matches!(first, Some(Value::Nil | Value::Int(0)))
+            && let Some(name) = self.tracker.tracked_name(&ask)
+        {
+            state.lock().absent.insert(name);
+        }
         match (ask, first) {
+            (TrackingCommand::Untrack, _) => {}
             (TrackingCommand::Queue(request), _) => return self.on_queue_reply(request, whole),
             (TrackingCommand::Watch(key, is_again), Some(Value::Nil)) => {
                 state.lock().hints.free(&key);

@@ -10,6 +10,7 @@ use tokio::sync::{Notify, watch};
 use crate::clock;
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::options::{RedisOptions, permit_names};
+use crate::node::redis::tracking::absent_keys::AbsentKeys;
 use crate::node::redis::tracking::hints::{Hints, MarkerCache};
 use crate::node::redis::tracking::queues::{QueueCommand, Queues};
 use crate::node::redis::tracking::recalls::Subscription;
@@ -60,6 +61,7 @@ pub(super) struct State {
     /// The unsent commands, limited by [`MAX_UNSENT`].
     pub(super) unsent: Vec<TrackingCommand>,
     pub(super) hints: Hints,
+    pub(super) absent: AbsentKeys,
     pub(super) recalls: Subscription,
     pub(super) queues: Queues,
     /// Whether the last connection, or the last attempt to connect, has failed.
@@ -95,6 +97,8 @@ pub(super) enum TrackingCommand {
     Subscribe(RecallId),
     /// A command of the wait queues.
     Queue(QueueCommand),
+    /// A command of a sweep of [`AbsentKeys`].
+    Untrack,
 }
 
 pub(super) type IsReread = bool;
@@ -104,6 +108,7 @@ impl State {
         Self {
             unsent: Vec::new(),
             hints: Hints::default(),
+            absent: AbsentKeys::default(),
             recalls: Subscription::default(),
             queues: Queues::new(namespace),
             is_unreachable: false,
@@ -225,8 +230,35 @@ impl Tracker {
             state.unsent.push(ask(key.clone()));
             drop(state);
             self.changed.notify_one();
+        } else if let Some(name) = self.tracked_name(&ask(key.clone())) {
+            state.absent.keep(&name);
         }
         interest
+    }
+
+    /// Returns the Redis key that the server tracks after `command`, if that is a read.
+    pub(super) fn tracked_name(&self, command: &TrackingCommand) -> Option<Vec<u8>> {
+        use TrackingCommand::{Intent, Interest, Readers, Reserved, Watch};
+        let (prefix, key) = match command {
+            Watch(key, _) if key.as_permit().is_some() => (&self.permit_prefix, key),
+            Watch(key, _) | Reserved(key) | Readers(key) | Intent(key) => (&self.key_prefix, key),
+            Interest(key) => (&self.waiter_hint_prefix, key),
+            _ => return None,
+        };
+        Some([prefix, key.as_bytes()].concat())
+    }
+
+    /// Returns the absent keys that the server should stop tracking now.
+    pub(super) fn take_unused_keys(&self, now: Instant) -> Vec<Vec<u8>> {
+        let mut state = self.state.lock();
+        let names = state.absent.take_unused(now);
+        // The invalidation that follows must not be taken for a new waiter.
+        for name in &names {
+            if let Some(Ok(key)) = name.strip_prefix(&*self.waiter_hint_prefix).map(Key::new) {
+                state.hints.waiter_hints.changed(&key);
+            }
+        }
+        names
     }
 
     /// See [`Node::recall`](crate::node::Node::recall).
@@ -322,10 +354,12 @@ impl Tracker {
         let key = |prefix: &[u8]| Key::new(name.strip_prefix(prefix)?).ok();
         let permit = || Key::from_permit_name(name.strip_prefix(&*self.permit_prefix)?);
         let hints = |change: &dyn Fn(&mut Hints) -> bool| change(&mut self.state.lock().hints);
+        self.state.lock().absent.remove(name);
         if let Some(key) = key(&self.waiter_hint_prefix) {
             let mut state = self.state.lock();
-            state.hints.waiter_hints.changed(&key);
-            state.queues.mark_contended(&key);
+            if state.hints.waiter_hints.changed(&key) {
+                state.queues.mark_contended(&key);
+            }
         } else if let Some(key) = permit().or_else(|| key(&self.key_prefix))
             && hints(&|hints| {
                 hints.intents.changed(&key);
