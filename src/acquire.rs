@@ -7,6 +7,7 @@ pub(crate) mod election;
 pub(crate) mod failure;
 mod fifo;
 pub(crate) mod inspect;
+mod limiter;
 pub(crate) mod many;
 pub(crate) mod permits;
 mod restart;
@@ -20,9 +21,8 @@ mod yielding;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
-
 pub use crate::acquire::acquiring::Acquiring;
+use crate::acquire::limiter::AttemptLimiter;
 use crate::acquire::retry::{Limits, RetryPolicy};
 use crate::config::MIN_HOLD;
 use crate::error::{Error, Loss};
@@ -108,8 +108,8 @@ struct RareSettings {
     grace: Duration,
     /// When the wait started, if that was before this key's turn.
     started: Option<Instant>,
-    /// Each attempt takes a permit of this semaphore.
-    attempt_limiter: Option<Arc<Semaphore>>,
+    /// Set for the keys of `acquire_many`.
+    attempt_limiter: Option<Arc<AttemptLimiter>>,
     is_shared: bool,
 }
 
@@ -218,7 +218,7 @@ impl Acquire {
 
     /// Creates an acquire of `key` with these settings. Each attempt takes a permit of `pace`. A
     /// wait counts from `started`, but an attempt limit applies to each key separately.
-    pub(crate) fn one(&self, key: Key, started: Instant, pace: &Arc<Semaphore>) -> Self {
+    pub(crate) fn one(&self, key: Key, started: Instant, pace: &Arc<AttemptLimiter>) -> Self {
         let mut one = self.clone();
         one.key = Ok(key);
         let rare = one.rare_mut();

@@ -239,7 +239,7 @@ impl AcquireCall<'_> {
         waits_for_readers: bool,
     ) -> Result<Granted, Box<FailedAttempt>> {
         let _permit = match &self.call.rare().attempt_limiter {
-            Some(pace) => Box::pin(pace.acquire()).await.ok(),
+            Some(pace) => Box::pin(pace.window.acquire()).await.ok(),
             None => None,
         };
         let now = clock::now();
@@ -257,7 +257,7 @@ impl AcquireCall<'_> {
         } else {
             attempt.await
         };
-        match outcome {
+        let result = match outcome {
             Some(Err(denied)) if self.is_adoption() => {
                 let failed = FailedAttempt::from_denied_adoption(&lease, denied);
                 events::refused(&lease.key, &failed.error);
@@ -265,7 +265,11 @@ impl AcquireCall<'_> {
             }
             Some(outcome) => record_outcome(lease, outcome),
             None => Err(Box::new(FailedAttempt::runtime_stopped(&lease))),
+        };
+        if let Some(pace) = &self.call.rare().attempt_limiter {
+            pace.set_silent(result.as_ref().is_err_and(|failed| failed.has_timed_out()));
         }
+        result
     }
 
     /// Returns when a caller on another runtime concludes that the router's runtime has stopped.
@@ -279,7 +283,7 @@ impl AcquireCall<'_> {
     /// runtime than the router's cannot tell a busy node from a router whose tasks have stopped, so
     /// its limit is cut to one node timeout.
     pub(super) fn answer_by(&self, is_on_other_runtime: bool, now: Instant) -> Option<Instant> {
-        let limit = self.limits.answer_by()?;
+        let limit = self.with_full_attempt(self.limits.answer_by()?, now);
         let soon = || now + self.node_timeout();
         Some(if is_on_other_runtime {
             limit.min(soon())
@@ -336,7 +340,7 @@ impl AcquireCall<'_> {
                     }
                     None => false,
                 };
-                if !goes_on {
+                if !(goes_on || error.is_contention() && self.has_overslept(failed.began)) {
                     events::attempts(attempts);
                     return Err(self.give_up(attempts, waiter.explain(error)));
                 }
@@ -358,7 +362,23 @@ impl AcquireCall<'_> {
     /// but not without limit.
     pub(super) fn restart_deadline(&self) -> Instant {
         let brief = || self.limits.started + MAX_RESTART_ROUNDS * self.node_timeout();
-        self.limits.deadline.unwrap_or_else(brief)
+        self.with_full_attempt(self.limits.deadline.unwrap_or_else(brief), clock::now())
+    }
+
+    /// Postpones `limit` for a key of `acquire_many`, which may reach the nodes only after the call's
+    /// deadline: behind many other keys, or because the consumer is slow.
+    fn with_full_attempt(&self, limit: Instant, now: Instant) -> Instant {
+        match &self.call.rare().attempt_limiter {
+            Some(pace) if !pace.is_silent() => limit.max(now + self.node_timeout()),
+            _ => limit,
+        }
+    }
+
+    /// Returns true if a key of `acquire_many` was not polled from `began` until long after the
+    /// deadline. Its holder may have released it in time.
+    fn has_overslept(&self, began: Instant) -> bool {
+        let is_missed = |end| began < end && clock::now() > end + self.node_timeout();
+        self.call.rare().attempt_limiter.is_some() && self.limits.deadline.is_some_and(is_missed)
     }
 
     fn node_timeout(&self) -> Duration {

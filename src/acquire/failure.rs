@@ -129,8 +129,13 @@ impl FailedAttempt {
         let is_cut_short = limits
             .answer_by()
             .is_some_and(|answer_by| self.began + needed > answer_by);
+        is_cut_short && self.has_timed_out()
+    }
+
+    /// Returns true if the attempt failed only for want of replies.
+    pub(super) fn has_timed_out(&self) -> bool {
         let is_definite = self.error.is_contention() || matches!(self.error, Error::Lost { .. });
-        is_cut_short && self.is_caused_by_timeouts && !is_definite
+        self.is_caused_by_timeouts && !is_definite
     }
 }
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_core::Stream;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringlock_ring::NodeIndex;
-use tokio::sync::Semaphore;
 
 use crate::acquire::Acquire;
+use crate::acquire::limiter::AttemptLimiter;
 use crate::acquire::many::check_count;
 use crate::acquire::settings::settings;
 use crate::clock;
@@ -21,10 +21,6 @@ use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
 use crate::proto::lease::{IntoKey, Key};
 use crate::proto::time::Instant;
-
-/// The maximum number of attempts in flight per owner node. The limit is per node so that an
-/// unresponsive node does not delay the others.
-const WINDOW_PER_OWNER: usize = 512;
 
 /// A builder that locks each of several keys independently. Change any settings, then either stream
 /// the [`outcomes`](Self::outcomes), or await a `Vec<(K, Result<Guard, Error>)>` in the order of
@@ -52,7 +48,7 @@ pub struct AcquireMany<K> {
 settings! {
     [K] AcquireMany.each, like Acquire {
         ttl(ttl: Duration);
-        wait(wait: Duration) ", for all keys, from the start of the call";
+        wait(wait: Duration) ", for all keys, from the start of the call. Every key gets a full attempt, even if its turn comes later";
         attempts(attempts: u32) ", for each key";
         retry_delay(delay: Duration);
         keep_alive();
@@ -149,19 +145,11 @@ pub struct Outcomes<K> {
 }
 
 /// The keys of one owner.
+#[derive(Default)]
 struct Group {
-    pace: Arc<Semaphore>,
+    pace: Arc<AttemptLimiter>,
     /// Keys that have not started, with their index.
     open: VecDeque<(usize, Key)>,
-}
-
-impl Default for Group {
-    fn default() -> Self {
-        Self {
-            pace: Arc::new(Semaphore::new(WINDOW_PER_OWNER)),
-            open: VecDeque::new(),
-        }
-    }
 }
 
 impl<K> Outcomes<K> {
@@ -230,7 +218,7 @@ impl<K> Outcomes<K> {
     fn begin_more(&mut self) -> bool {
         let before = self.under_way.len();
         for Group { pace, open } in self.groups.values_mut() {
-            let room = open.len().min(pace.available_permits());
+            let room = open.len().min(pace.window.available_permits());
             for (index, key) in open.drain(..room) {
                 let acquire = self.each.one(key, self.started, pace).into_future();
                 let indexed = async move { (index, acquire.await) };
