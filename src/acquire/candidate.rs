@@ -104,7 +104,7 @@ impl AcquireCall<'_> {
     }
 
     /// Returns the extra TTL of a shared lease, during which other readers can join it.
-    pub(super) fn time_to_join(&self) -> Duration {
+    fn time_to_join(&self) -> Duration {
         if self.call.is_shared() {
             self.limits.ttl.get() / JOIN_WINDOW_DIVISOR
         } else {
@@ -119,7 +119,7 @@ impl AcquireCall<'_> {
             let interval = interval.filter(|&own| own < ttl / 2).unwrap_or(ttl / 3);
             let defaults = &self.call.leases.defaults;
             let max_hold = self.call.rare().max_hold.unwrap_or(defaults.max_hold);
-            KeepAlive::new(interval, now + max_hold + self.time_to_join())
+            KeepAlive::new(interval, now + max_hold)
         })
     }
 }

@@ -154,7 +154,7 @@ impl AcquireCall<'_> {
             called_at: limits.started,
             is_wanted: self.is_wanted(),
             ttl: limits.ttl,
-            kept_until: kept.map(|kept| kept.until - self.time_to_join()),
+            kept_until: kept.map(|kept| kept.until),
             max_local_handoffs: call.leases.defaults.max_local_handoffs,
         };
         let lease = place.join(terms, now)?;

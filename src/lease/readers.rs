@@ -22,6 +22,10 @@ const MIN_PURGE_SIZE: usize = 64;
 /// within the extra time still get their full TTL.
 pub(crate) const JOIN_WINDOW_DIVISOR: u32 = 4;
 
+/// A reader joins a lease that ends before its own `max_hold` by at most this part of it, and
+/// never one that ends later.
+const MAX_HOLD_SLACK_DIVISOR: u32 = 16;
+
 /// The keys that one router's callers read. The table holds at most twice as many keys as had
 /// readers at the last purge, plus [`MIN_PURGE_SIZE`].
 #[derive(Debug, Default)]
@@ -102,7 +106,7 @@ pub(crate) struct ReadTerms {
     /// Whether a local caller waits for the key or holds it exclusively.
     pub(crate) is_wanted: bool,
     pub(crate) ttl: Ttl,
-    /// With keep-alive, the time until which the lease must be renewable.
+    /// With keep-alive, when the reader's `max_hold` ends.
     pub(crate) kept_until: Option<Instant>,
     /// The maximum number of joins while it is unknown whether writers of other processes wait.
     pub(crate) max_local_handoffs: u32,
@@ -132,7 +136,12 @@ impl SharedKey {
                 terms.ttl.get()
             };
             let lasts = match (terms.kept_until, keep_alive) {
-                (Some(until), Some(kept)) => kept.until >= until,
+                (Some(until), Some(kept)) => {
+                    let max_hold = until.saturating_since(now);
+                    let slack = (terms.ttl.get() / JOIN_WINDOW_DIVISOR)
+                        .min(max_hold / MAX_HOLD_SLACK_DIVISOR);
+                    (until - slack..=until).contains(&kept.until)
+                }
                 (None, None) => valid_until >= end_of(now, min),
                 _ => false,
             };
@@ -189,7 +198,9 @@ impl Offer {
             // The lease is still exclusive, so a waiting process would have recalled it.
             return lease.may_be_idle();
         }
-        match interest(&lease.view_nodes, &lease.key, <dyn Node>::intent) {
+        // The key may have moved since the grant, and writers set their intent where it is now.
+        let view_nodes = lease.view_nodes.newest().unwrap_or(&lease.view_nodes);
+        match interest(view_nodes, &lease.key, <dyn Node>::intent) {
             Interest::Nobody => true,
             Interest::Somebody => false,
             Interest::Unknown => self.joined.fetch_add(1, Ordering::Relaxed) < max.max(1),
