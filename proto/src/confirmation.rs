@@ -87,6 +87,11 @@ impl Confirmations {
         view.is_confirmed_by(|node| self.seen_at(node) > Instant::default())
     }
 
+    /// Returns true if `node` has answered a request from about `since` or later.
+    pub fn is_seen_since(&self, node: NodeIndex, since: Instant) -> bool {
+        self.seen_at(node) + MIN_UPDATE_INTERVAL >= since
+    }
+
     /// Returns true if every node has answered under the view since `since`.
     pub fn has_all(&self, since: Instant) -> bool {
         self.all_seen_at() >= since

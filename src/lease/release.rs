@@ -14,7 +14,8 @@ use crate::lease::rollbacks::Rollback;
 use crate::lease::scheduler::{Due, Outstanding};
 use crate::lease::state::{Lease, Phase, ReleaseProgress};
 use crate::node::{ReplyTo, Sink};
-use crate::proto::node::message::{Answer, Request};
+use crate::proto::lease_record::state::LeaseState;
+use crate::proto::node::message::{Answer, NodeErrorKind, Request};
 use crate::proto::operation::release::{ReleaseOutcome, ReleaseRetry, ReleaseStep, ReleaseVotes};
 use crate::proto::quorum::Placement;
 use crate::proto::time::{Instant, with_slew_margin};
@@ -110,7 +111,8 @@ impl Lease {
         node: NodeIndex,
         undo: Option<Request>,
     ) {
-        let shutdown = OwedTo::Shutdown(Outstanding::new(&self.context.scheduler));
+        let shutdown =
+            OwedTo::Shutdown(Mutex::new(Some(Outstanding::new(&self.context.scheduler))));
         PendingRelease::new(self, (at, node), undo, shutdown).send();
     }
 }
@@ -133,8 +135,8 @@ pub(super) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
 /// The party that waits for a pending RELEASE.
 #[derive(Debug)]
 enum OwedTo {
-    /// A shutdown, which waits for this particular request.
-    Shutdown(#[expect(dead_code, reason = "its drop counts")] Outstanding),
+    /// A shutdown, which waits for this particular request while the key may depend on it.
+    Shutdown(Mutex<Option<Outstanding>>),
     /// The lease's original release, which knows whether the other nodes' replies suffice.
     Release,
 }
@@ -190,6 +192,12 @@ impl PendingRelease {
 
     /// Finishes, retries or gives up, depending on `answer`.
     fn on_reply(self: &Arc<Self>, answer: &Answer) {
+        if let (OwedTo::Shutdown(outstanding), Err(error)) = (&self.owed_to, answer)
+            && error.kind() == NodeErrorKind::Unreachable
+            && self.is_dispensable()
+        {
+            outstanding.lock().take();
+        }
         let context = &self.lease.context;
         let has_room = || context.pending_releases.load(Ordering::Relaxed) <= MAX_DEFERRED;
         let owed = self.owed.lock().on(answer, clock::now(), rand::random());
@@ -207,6 +215,24 @@ impl PendingRelease {
             ReleaseStep::At(_) => self.give_up(),
             ReleaseStep::TooLate => self.count_failure(),
         }
+    }
+
+    /// Returns true if an entry on this node cannot block the key, because a quorum of the other
+    /// nodes has been answering since the lease's attempt.
+    fn is_dispensable(&self) -> bool {
+        let (at, name) = (
+            self.at.newest().unwrap_or(&self.at),
+            &self.at.handle(self.node).name,
+        );
+        let (placement, began) = (
+            at.view.place(&self.lease.key),
+            self.lease.read(LeaseState::began),
+        );
+        let others = placement.voters().iter().filter(|&voter| {
+            let node = placement.node(voter);
+            at.handle(node).name != *name && at.confirmations.is_seen_since(node, began)
+        });
+        placement.has_quorum(others.collect())
     }
 
     fn count_failure(&self) {
