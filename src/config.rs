@@ -192,7 +192,8 @@ impl Default for RouterConfig {
             ttl: Duration::from_secs(10),
             max_ttl: Duration::from_secs(30),
             view_lease: Duration::from_secs(10),
-            wait: Duration::from_secs(10),
+            // Outlasts the entry of a crashed holder: 11 s, or 13.75 s for a reader.
+            wait: Duration::from_secs(15),
             max_hold: Duration::from_secs(3600),
             max_local_handoffs: MAX_LOCAL_HANDOFFS,
             hand_overs: MAX_LOCAL_HANDOFFS,
