@@ -110,7 +110,7 @@ impl fmt::Display for Cause {
         match self {
             Self::Held(holder) => write!(f, "held by {}", HolderName(holder.as_ref())),
             Self::Gone => f.write_str(
-                "no longer has its entry: it was released by force, deleted, flushed or evicted, or the server's clock was stepped",
+                "does not have the lease's entry"
             ),
             Self::OtherView(view) => write!(
                 f,

@@ -250,7 +250,7 @@ async fn a_process_that_is_late_says_so() {
     tokio::task::yield_now().await;
     std::thread::sleep(STALL_DELAY);
     let error = format!("{:#}", attempt.await.unwrap_err());
-    let cause = "this process is short of CPU time";
+    let cause = "the router's tasks have recently run up to";
     assert!(error.contains(cause), "{error}");
     assert!(router.stats().late_ms >= 2_000, "{:?}", router.stats());
 }

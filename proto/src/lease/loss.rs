@@ -34,9 +34,7 @@ impl fmt::Display for Loss {
         f.write_str(match self {
             Self::Expired => "it expired before it was extended",
             Self::TakenOver => "another holder has the key",
-            Self::Gone => {
-                "its entries are gone: released by force, deleted, flushed or evicted, expired after a handover, or a server's clock was stepped"
-            }
+            Self::Gone => "its entries are gone from the servers",
             Self::MaxHold => "it was held for max_hold",
             Self::Shutdown => "its router was shut down",
             Self::Released => "it was released",

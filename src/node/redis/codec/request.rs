@@ -100,11 +100,11 @@ pub(crate) fn deliver(answers: &mut Completions) {
     }
 }
 
-/// Creates an error that blames a recent stall of this process, or else the `usual` cause.
+/// Creates an error with the `usual` cause, and mentions a recent stall of this process.
 fn slow(kind: NodeErrorKind, message: &str, usual: &str) -> NodeError {
     let message = match stall::notable() {
         Some(delay) => format!(
-            "{message}: this process is short of CPU time, with a scheduling latency of {delay:.0?}"
+            "{message}{usual} (the router's tasks have recently run up to {delay:.0?} late)"
         ),
         None => format!("{message}{usual}"),
     };
