@@ -61,10 +61,12 @@ impl Leases {
             let view_nodes = self.nodes();
             let answers = self.ask_holders(&view_nodes, key).await?;
             let refusals = answers.refusals.clone();
+            // With a replica down, the others disagree while a grant or release is on its way.
+            let is_changing = !answers.holders.is_empty() && !answers.free.is_empty();
             let found = answers.conclude(&view_nodes, key);
             restarts += 1;
             let may_restart = found.is_err() && restarts <= MAX_RESTARTS;
-            if !(may_restart && view_nodes.prepare_retry(&refusals, None).await?) {
+            if !(may_restart && (view_nodes.prepare_retry(&refusals, None).await? || is_changing)) {
                 return Ok(found?.map(|held| self.with_callers(key, held)));
             }
         }

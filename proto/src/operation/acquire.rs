@@ -24,7 +24,7 @@
 use smallvec::{SmallVec, smallvec};
 
 use crate::lease::{COUNTER_LIMIT, Fence, FenceBlock};
-use crate::node::message::{Answer, Reply, Request};
+use crate::node::message::{Answer, NodeErrorKind, Reply, Request};
 use crate::operation::acquire_terms::is_lease_lost;
 pub use crate::operation::acquire_terms::{
     AcquireParams, Denied, DenyReason, Grant, created_no_entry,
@@ -134,6 +134,14 @@ impl Attempt {
                 {
                     self.granted = self.granted.with(voter);
                     self.counters[voter.get()] = counter;
+                }
+                // C8: the failed attempt's own release has withdrawn the request. That is no outage.
+                Err(error)
+                    if self.has_failed
+                        && error.is_unsent()
+                        && error.kind() == NodeErrorKind::Timeout =>
+                {
+                    self.asked = self.asked.without(voter);
                 }
                 other => self.record_refusal(from, voter, other),
             },

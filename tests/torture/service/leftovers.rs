@@ -38,6 +38,7 @@ pub(super) fn check(servers: &[RedisServer], heap_before: usize, routers: usize,
         ];
         left.retain(|(_, amount, limit)| amount > limit);
         if left.is_empty() || started.elapsed() > CLEANUP_TIMEOUT {
+            println!("  heap growth per router: {growth} bytes");
             for (finding, amount, _) in left {
                 ledger.report(finding, amount);
             }
