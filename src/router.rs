@@ -43,6 +43,9 @@ use crate::telemetry::stats::Stats;
 /// [`Error::Closed`]. A router in a `static` outlives the runtime of the `#[tokio::test]` that
 /// created it, so give each test a separate router.
 ///
+/// Leases are renewed as long as that runtime has a worker that is not blocked: see
+/// [the guide](crate::guide#runtimes-and-forks).
+///
 /// A forked child must create a new router. Calls on the parent's router fail with
 /// [`Error::Forked`], and dropping that router or one of its guards does nothing.
 #[derive(Clone)]
@@ -138,6 +141,9 @@ impl Router {
     }
 
     /// Makes a single attempt to acquire the lock on `key`, without waiting for its holder.
+    ///
+    /// Of several simultaneous calls for a free key, exactly one wins. In quorum mode they can split
+    /// the replicas among them, and then try again for up to four node timeouts.
     ///
     /// If this process already holds the key, no server is contacted. The timeout for each node is
     /// `router.node_timeout`, by default 5% of the TTL, clamped to between 50 ms and 1 s. If nodes

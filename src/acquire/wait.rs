@@ -24,16 +24,17 @@
 //!
 //! All state belongs to one call. This module holds no mutex when it calls a node.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
+mod watches;
+
 use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
 
+use self::watches::{KeysWatch, QuorumWatch};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::fairness::MAX_FREE_READS;
-use crate::node::{Watch, WatchEvent};
+use crate::node::WatchEvent;
 use crate::proto::backoff::Backoff;
 use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::{CurrentHolder, NodeErrorKind};
@@ -324,87 +325,6 @@ fn owners(placement: &Placement, refusals: &[(NodeIndex, Refusal)]) -> Vec<(Vote
     refusals.iter().filter_map(owner).collect()
 }
 
-/// The watches of one key on several nodes. Resolves when a quorum may be free, or when too few
-/// watches remain to detect that.
-struct QuorumWatch {
-    placement: Placement,
-    blocked: VoterSet,
-    watches: Vec<(Voter, Watch)>,
-    has_changed: bool,
-}
-
-impl Future for QuorumWatch {
-    type Output = WatchEvent;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<WatchEvent> {
-        let Self {
-            placement,
-            blocked,
-            watches,
-            has_changed,
-        } = &mut *self;
-        watches.retain_mut(|(voter, watch)| match Pin::new(watch).poll(context) {
-            Poll::Pending => true,
-            Poll::Ready(event) => {
-                *has_changed |= event == WatchEvent::Changed;
-                if event != WatchEvent::Lost {
-                    *blocked = blocked.without(*voter);
-                }
-                false
-            }
-        });
-        let watched: VoterSet = watches.iter().map(|&(voter, _)| voter).collect();
-        if !placement.is_blocked_by(*blocked) {
-            let event = if *has_changed {
-                WatchEvent::Changed
-            } else {
-                WatchEvent::Free
-            };
-            Poll::Ready(event)
-        } else if placement.is_blocked_by(blocked.minus(watched)) {
-            Poll::Ready(WatchEvent::Lost)
-        } else {
-            Poll::Pending
-        }
-    }
-}
-
-/// The watches of several keys. Resolves when enough keys may be free, or too many watches are lost.
-struct KeysWatch {
-    watches: Vec<QuorumWatch>,
-    needed: usize,
-    event: WatchEvent,
-}
-
-impl Future for KeysWatch {
-    type Output = WatchEvent;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<WatchEvent> {
-        let Self {
-            watches,
-            needed,
-            event,
-        } = &mut *self;
-        watches.retain_mut(|watching| {
-            let polled = Pin::new(watching).poll(context);
-            if let Poll::Ready(seen @ (WatchEvent::Free | WatchEvent::Changed)) = polled
-                && *needed > 0
-            {
-                *needed -= 1;
-                if seen == WatchEvent::Changed {
-                    *event = seen;
-                }
-            }
-            polled.is_pending()
-        });
-        match *needed {
-            0 => Poll::Ready(*event),
-            needed if watches.len() < needed => Poll::Ready(WatchEvent::Lost),
-            _ => Poll::Pending,
-        }
-    }
-}
-
 /// The pauses between the attempts of one acquire.
 #[derive(Debug, Default)]
 pub(crate) struct RetryPacer {
@@ -570,7 +490,9 @@ impl RetryPacer {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a test panics where it fails")]
 
+    use std::pin::Pin;
     use std::sync::Arc;
+    use std::task::{Context, Poll};
 
     use super::*;
     use crate::node::Watchers;

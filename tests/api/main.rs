@@ -10,6 +10,7 @@
 )]
 
 mod bad_input;
+mod blocked_workers;
 mod blocking;
 mod bounds;
 mod cancellation;
@@ -20,6 +21,7 @@ mod events;
 mod fallible_work;
 mod fences;
 mod fifo;
+mod free_keys;
 mod guards;
 mod handing_over;
 mod inspection;
@@ -28,8 +30,10 @@ mod lock;
 mod many;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod overload;
 #[cfg(feature = "test-util")]
 mod paused_time;
+mod permit_order;
 mod permits;
 #[cfg(feature = "test-util")]
 mod read_load;

@@ -540,3 +540,44 @@ async fn a_set_is_given_up_in_time_while_a_node_hangs() {
     assert!(matches!(error, Error::TimedOut { .. }), "{error}");
     assert!(!error.is_contention(), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn max_hold_ends_a_reader_whatever_other_readers_have_set() {
+    let router = Router::in_memory(1).await.unwrap();
+    let read = || router.acquire("document").shared().keep_alive();
+    let (patient, brief) = (
+        read().await.unwrap(),
+        read().max_hold(ms(500)).await.unwrap(),
+    );
+    tokio::time::sleep(ms(500)).await;
+    assert_eq!((patient.loss(), brief.loss()), (None, Some(Loss::MaxHold)));
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn readers_let_a_writer_in_after_their_key_has_moved() {
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let (readers, writer) = (cluster.router(1).await, cluster.router(1).await);
+    let read = readers
+        .acquire("document")
+        .shared()
+        .keep_alive()
+        .max_hold(Duration::MAX);
+    tokio::spawn(async move {
+        let mut _reader;
+        loop {
+            _reader = tokio::time::timeout(ms(100), read.clone()).await;
+            tokio::time::sleep(ms(100)).await;
+        }
+    });
+    let node = writer.route("document").unwrap().owner.to_string();
+    let rebalancer = writer.rebalancer();
+    let plan = rebalancer
+        .plan([ringlock::Change::Remove { node }])
+        .await
+        .unwrap();
+    tokio::time::sleep(ms(1)).await;
+    rebalancer.apply(&plan, |_| {}).await.unwrap();
+    drop(writer.acquire("document").await.unwrap());
+}

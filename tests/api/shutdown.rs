@@ -223,3 +223,20 @@ fn a_release_that_no_node_confirms_is_reported() {
     assert!(!report.all_released);
     node.start();
 }
+
+#[tokio::test]
+async fn a_failed_attempt_on_a_dead_replica_leaves_the_shutdown_clean() {
+    let mut cluster = Cluster::start(Arm::Redis, 3);
+    let _held = cluster.router(3).await.acquire("busy").await.unwrap();
+    let router = cluster.router(3).await;
+    cluster.nodes[2].stop();
+    assert!(
+        router
+            .try_acquire("busy")
+            .await
+            .unwrap_err()
+            .is_contention()
+    );
+    cluster.nodes.pop();
+    assert!(router.shutdown().await);
+}

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ringlock::{Error, Fence, Guard, Init, Router};
+use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
     ARMS, Arm, Cluster, KEY, MARGIN, RedisServer, TEST_TIMEOUT, TestNode, eventually, ms,
 };
@@ -500,5 +501,26 @@ async fn two_queues_share_a_key() {
                 "{arm:?}: {share} of {GRANTS}"
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn the_server_stops_tracking_keys_that_are_no_longer_used() {
+    for edition in Edition::here() {
+        let server = RedisServer::start_edition(edition, &[]);
+        let builder = Router::builder().node("a", server.url()).init(Init::Now);
+        let router = builder.connect().await.unwrap();
+        let use_until_tracked = async |key| {
+            while server.tracked_keys() == 0 {
+                let events = (0..20).map(|_| router.with(key, async |_| ()));
+                futures_util::future::try_join_all(events).await.unwrap();
+            }
+        };
+        let is_clean = || server.tracked_keys() == 0;
+        use_until_tracked("while it runs").await;
+        eventually(TEST_TIMEOUT, "the router sweeps", is_clean).await;
+        use_until_tracked("when it ends").await;
+        drop(router);
+        eventually(TEST_TIMEOUT, "the closing connection sweeps", is_clean).await;
     }
 }

@@ -454,8 +454,8 @@ mod tests {
         let order = [
             acquire("c"),
             release("c"),
-            extend("b"),
             Request::Status,
+            extend("b"),
             release_by("b", 7),
             acquire("a"),
         ];

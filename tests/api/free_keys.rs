@@ -1,0 +1,178 @@
+//! A free key is granted, whatever has just happened around it.
+
+use redis::{Commands, cmd};
+use ringlock::{Change, Key, Router};
+use ringlock_test_support::{
+    Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, eventually, ms,
+};
+
+fn server(cluster: &Cluster, index: usize) -> &RedisServer {
+    let TestNode::Redis(server) = &cluster.nodes[index] else {
+        panic!("no server");
+    };
+    server
+}
+
+/// Writes the entry of an unfinished attempt. All such attempts have the same label.
+fn plant(cluster: &Cluster, index: usize, name: &str) {
+    let token = format!("{index:032x} rival");
+    let () = server(cluster, index)
+        .client()
+        .set_ex(name, token, 60)
+        .unwrap();
+}
+
+async fn patient_router(cluster: &Cluster) -> Router {
+    let builder = cluster.builder().replicas(3).permits(KEY, 1);
+    builder
+        .ttl(ms(30_000))
+        .node_timeout(3 * TEST_TIMEOUT)
+        .connect()
+        .await
+        .unwrap()
+}
+
+#[tokio::test]
+async fn a_try_lock_outlasts_a_split_vote() {
+    let cluster = Cluster::start(Arm::Redis, 3);
+    for (name, is_permit) in [
+        (format!("ringlock:{KEY}"), false),
+        (format!("ringlock!p:{KEY}#0"), true),
+    ] {
+        let router = patient_router(&cluster).await;
+        (0..2).for_each(|index| plant(&cluster, index, &name));
+        let call = async {
+            if is_permit {
+                router.permits(KEY).try_acquire().await.map(drop)
+            } else {
+                router.try_acquire(KEY).await.map(drop)
+            }
+        };
+        let rival_gives_up = async {
+            eventually(TEST_TIMEOUT, "refused", || router.stats().contended > 0).await;
+            let () = server(&cluster, 0).client().del(&name).unwrap();
+        };
+        tokio::join!(call, rival_gives_up).0.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_held_quorum_key_costs_one_attempt() {
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let _held = cluster.router(3).await.acquire(KEY).await.unwrap();
+    let router = cluster.router(3).await;
+    assert!(router.try_acquire(KEY).await.unwrap_err().is_contention());
+    assert_eq!(router.stats().attempts, 1);
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_holder_whose_majority_is_partly_down_still_counts() {
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let _held = cluster.router(3).await.acquire(KEY).await.unwrap();
+    let router = cluster.router(3).await;
+    cluster.memory(0).delete(&Key::new(KEY).unwrap());
+    cluster.memory(1).stop();
+    assert!(router.try_acquire(KEY).await.unwrap_err().is_contention());
+}
+
+#[tokio::test]
+async fn a_lease_takes_a_replica_that_becomes_free_before_its_first_renewal() {
+    let mut cluster = Cluster::start(Arm::Redis, 3);
+    let router = patient_router(&cluster).await;
+    plant(&cluster, 0, &format!("ringlock:{KEY}"));
+    let guard = router
+        .acquire(KEY)
+        .keep_alive_every(ms(14_000))
+        .await
+        .unwrap();
+    eventually(TEST_TIMEOUT, "it tries again", || {
+        router.stats().extended >= 2
+    })
+    .await;
+    cluster.nodes[0].delete(KEY);
+    eventually(TEST_TIMEOUT, "it has all replicas", || {
+        cluster.locked().len() == 3
+    })
+    .await;
+    // One extend may still be creating the entry, and the next one proves it.
+    for _ in 0..2 {
+        guard.extend().await.unwrap();
+        assert!(router.drained().await);
+    }
+    cluster.nodes.pop();
+    guard.extend().await.unwrap();
+}
+
+/// This test's thread does not run the router between the disconnect and the call.
+#[tokio::test]
+async fn a_connection_that_the_server_has_closed_fails_no_call() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let builder = cluster.builder().permits(KEY, 1).node_timeout(TEST_TIMEOUT);
+    let router = builder.connect().await.unwrap();
+    let disconnect = || {
+        cmd("CLIENT")
+            .arg(&["KILL", "TYPE", "normal"])
+            .exec(&mut server(&cluster, 0).client())
+            .unwrap()
+    };
+    disconnect();
+    let guard = router.try_acquire(KEY).await.unwrap();
+    disconnect();
+    guard.extend().await.unwrap();
+    disconnect();
+    assert!(router.inspect(KEY).await.unwrap().is_some());
+    disconnect();
+    drop(router.permits(KEY).try_acquire().await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_removed_node_can_be_stopped_at_once() {
+    let cluster = Cluster::start(Arm::Memory, 4);
+    let rebalancer = cluster.router(1).await.rebalancer();
+    let (caller, holder) = (cluster.router(1).await, cluster.router(1).await);
+    let is_moving = |key: &u64| &*caller.route(*key).unwrap().owner == "d";
+    let keys: Vec<_> = (0..).filter(is_moving).take(2).collect();
+    let guard = holder
+        .acquire(keys[0])
+        .ttl(ms(600))
+        .keep_alive()
+        .await
+        .unwrap();
+    let plan = rebalancer.plan([Change::Remove { node: "d".into() }]).await;
+    rebalancer.apply(&plan.unwrap(), |_| {}).await.unwrap();
+    cluster.memory(3).stop();
+    drop(caller.try_acquire(keys[1]).await.unwrap());
+    tokio::time::sleep(ms(2_000)).await;
+    assert_eq!(guard.loss(), None);
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_slow_consumer_gets_every_free_key() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let held = cluster.router(1).await.acquire(0_u64).await.unwrap();
+    let router = cluster.router(1).await;
+    cluster.memory(0).set_delay(ms(1));
+    let mut outcomes = router.acquire_many(0..2_000_u64).wait(ms(1_000)).outcomes();
+    drop((outcomes.next().await.unwrap().1.unwrap(), held));
+    tokio::time::sleep(ms(3_000)).await;
+    for _ in 1..2_000 {
+        drop(outcomes.next().await.unwrap().1.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn the_default_wait_outlasts_a_crashed_holder() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let _reader = cluster.router(1).await.acquire(KEY).shared().await.unwrap();
+    let left: u64 = server(&cluster, 0)
+        .client()
+        .pttl(format!("ringlock:{KEY}"))
+        .unwrap();
+    assert!(
+        ms(left) < ringlock::Config::default().router.wait,
+        "{left} ms"
+    );
+}

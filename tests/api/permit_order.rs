@@ -1,0 +1,65 @@
+//! Processes that wait for permits are served in order. Each router stands for a process.
+
+use std::time::Duration;
+
+use ringlock::{Permits, Router};
+use ringlock_test_support::{Arm, Cluster, KEY, ms};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+const HOLD: Duration = Duration::from_millis(100);
+
+async fn connect(cluster: &Cluster) -> Router {
+    let builder = cluster.builder().replicas(cluster.nodes.len());
+    builder.permits(KEY, 3).connect().await.unwrap()
+}
+
+async fn take_turns(permits: Permits, weight: u16, wait: Duration) {
+    for _ in 0..30 {
+        let _permit = permits.acquire().weight(weight).wait(wait).await.unwrap();
+        sleep(HOLD).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn no_process_waits_for_more_than_one_turn_of_the_others() {
+    for nodes in [1, 3] {
+        let (cluster, mut processes) = (Cluster::start(Arm::Memory, nodes), JoinSet::new());
+        for weight in [1, 1, 1, 1, 3, 1] {
+            let permits = connect(&cluster).await.permits(KEY);
+            processes.spawn(take_turns(permits, weight, 10 * HOLD));
+            sleep(HOLD / 3).await;
+        }
+        processes.join_all().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_call_that_times_out_in_the_queue_says_so() {
+    let (cluster, mut waiters) = (Cluster::start(Arm::Memory, 1), JoinSet::new());
+    let holder = connect(&cluster).await;
+    let _permits = holder.permits(KEY).acquire().weight(3).await.unwrap();
+    let _lock = holder.acquire(KEY).await.unwrap();
+    for _ in 0..2 {
+        let router = connect(&cluster).await;
+        waiters
+            .spawn(async move { tokio::join!(router.acquire(KEY), router.permits(KEY).acquire()) });
+    }
+    sleep(HOLD).await;
+    let router = connect(&cluster).await;
+    let permit = router.permits(KEY).acquire().wait(ms(500)).await;
+    for error in [
+        permit.unwrap_err(),
+        router.acquire(KEY).wait(ms(500)).await.unwrap_err(),
+    ] {
+        assert!(error.is_contention());
+        assert!(
+            error
+                .to_string()
+                .ends_with("in the wait queue behind 2 other processes"),
+            "{error}"
+        );
+    }
+}
