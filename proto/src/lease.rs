@@ -2,6 +2,7 @@
 
 mod fence;
 mod handed_over;
+mod holder;
 mod holder_text;
 mod inline_key;
 mod into_key;
@@ -26,6 +27,7 @@ pub use self::fence::{
     FenceError, MAX_BLOCK,
 };
 pub use self::handed_over::{HandedOver, HandedOverError};
+pub use self::holder::Holder;
 use self::holder_text::HolderText;
 pub use self::holder_text::{MAX_LABEL_BYTES, MAX_NOTE_BYTES, with_note};
 use self::inline_key::InlineKey;
@@ -35,7 +37,6 @@ pub use self::mode::Mode;
 use self::permit::PermitKey;
 pub use self::permit::{MAX_PERMITS, Permit};
 pub use self::ttl::{Ttl, TtlError};
-use self::uncompared::Uncompared;
 use crate::hex;
 
 /// The longest key, in bytes.
@@ -398,137 +399,6 @@ impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let label = self.label.text.label().unwrap_or("unlabelled");
         write!(f, "Token({label:?})")
-    }
-}
-
-/// The holder of a key, as far as the stored value identifies it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Holder {
-    text: HolderText,
-    recall: Option<RecallId>,
-    foreign: bool,
-    endless: bool,
-    shared: bool,
-    /// Not compared, because two leases with the same label and note count as one holder.
-    fingerprint: Uncompared<u32>,
-    waiters_ahead: Uncompared<u8>,
-}
-
-impl Holder {
-    /// Reads the holder from the value found under a key.
-    pub fn from_stored(value: &[u8]) -> Self {
-        let (head, tail) = value.split_at(value.len().min(RANDOM_LEN));
-        let is_ours = head.len() == RANDOM_LEN
-            && head.iter().all(u8::is_ascii_hexdigit)
-            && tail.first().is_none_or(|&byte| byte == b' ');
-        let text = if is_ours {
-            tail.get(1..).unwrap_or_default()
-        } else {
-            &[][..]
-        };
-        let (text, recall) = RecallId::split(text);
-        Self {
-            text: HolderText::from_stored(text),
-            recall,
-            foreign: !is_ours,
-            fingerprint: Uncompared(xxhash_rust::xxh3::xxh3_64(value) as u32),
-            ..Self::default()
-        }
-    }
-
-    /// The former name of [`Self::from_stored`].
-    #[doc(hidden)]
-    pub fn of_stored(value: &[u8]) -> Self {
-        Self::from_stored(value)
-    }
-
-    /// Creates a holder that represents all readers of a key. It has no label.
-    pub fn readers() -> Self {
-        Self {
-            shared: true,
-            ..Self::default()
-        }
-    }
-
-    /// Returns true if readers share the key, or a writer that waits for them has reserved it.
-    pub fn is_shared(&self) -> bool {
-        self.shared
-    }
-
-    /// Returns the holder's label, `host:pid` by convention. Characters that are unsafe to display
-    /// are escaped.
-    pub fn label(&self) -> Option<&str> {
-        self.text.label()
-    }
-
-    /// Returns the holder's note for this lock, escaped like the label. See `Acquire::note`.
-    pub fn note(&self) -> Option<&str> {
-        self.text.note()
-    }
-
-    /// Returns a hash that tells the entries of different attempts apart. All readers have the same.
-    pub(crate) fn fingerprint(&self) -> u32 {
-        self.fingerprint.0
-    }
-
-    /// Returns how many processes were queued between this holder and a call that gave up, up to 255.
-    /// The count is kept here because the error variants cannot gain a field.
-    #[doc(hidden)]
-    pub fn waiters_ahead(&self) -> u8 {
-        self.waiters_ahead.0
-    }
-
-    /// Sets [`Self::waiters_ahead`].
-    #[doc(hidden)]
-    pub fn set_waiters_ahead(&mut self, waiters: usize) {
-        self.waiters_ahead.0 = u8::try_from(waiters).unwrap_or(u8::MAX);
-    }
-
-    /// Marks the holder's entry as having no expiry.
-    pub(crate) fn for_ever(self) -> Self {
-        Self {
-            endless: true,
-            ..self
-        }
-    }
-
-    /// Returns true if the entry has no expiry.
-    ///
-    /// ringlock never creates such an entry. The cause is another program's `SET` without `PX`, or
-    /// a `PERSIST`. The entry does not expire until its holder extends it. The holder can also
-    /// release it, or an operator can run `ringlock release KEY --force`.
-    pub fn never_expires(&self) -> bool {
-        self.endless
-    }
-
-    /// Returns true if the lock may be idle: the holding process retains it briefly after use, and
-    /// releases it when another process requests the key. See `router.retain`.
-    pub fn may_be_idle(&self) -> bool {
-        self.recall.is_some()
-    }
-
-    /// Returns the router to recall the lock from, if it may be idle.
-    #[doc(hidden)]
-    pub fn recall_id(&self) -> Option<RecallId> {
-        self.recall
-    }
-
-    /// Returns true if the value is not in the format that ringlock writes: another kind of
-    /// client holds the key.
-    pub fn is_foreign(&self) -> bool {
-        self.foreign
-    }
-}
-
-impl fmt::Display for Holder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.shared {
-            f.write_str("readers")
-        } else if self.foreign {
-            f.write_str("a client other than ringlock")
-        } else {
-            self.text.fmt(f)
-        }
     }
 }
 

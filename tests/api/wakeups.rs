@@ -518,7 +518,7 @@ async fn the_server_stops_tracking_keys_that_are_no_longer_used() {
         };
         let is_clean = || server.tracked_keys() == 0;
         use_until_tracked("while it runs").await;
-        eventually(TEST_TIMEOUT, "the router sweeps", is_clean).await;
+        eventually(2 * TEST_TIMEOUT, "the router sweeps", is_clean).await;
         use_until_tracked("when it ends").await;
         drop(router);
         eventually(TEST_TIMEOUT, "the closing connection sweeps", is_clean).await;

@@ -360,7 +360,8 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         }
         let is_new =
             self.needs_confirmation() && !std::mem::replace(&mut self.awaits_confirmation, true);
-        is_new.then(|| batched_deadline(now, delay))
+        // Whole milliseconds, so that confirmations share their timers.
+        is_new.then(|| Instant::from_nanos((now + delay).as_nanos().next_multiple_of(1_000_000)))
     }
 
     /// Returns the TTL of the confirmation that is due at `now`, if one is still needed. It is

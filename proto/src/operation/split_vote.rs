@@ -16,7 +16,7 @@ use crate::time::Instant;
 const MAX_RETRY_ROUNDS: u32 = 4;
 
 /// A node, and the fingerprint of the entry that it has reported.
-type Entry = (NodeIndex, Option<u32>);
+type Entry = (NodeIndex, Option<u16>);
 
 fn blocking_entries(denied: &Denied) -> impl Iterator<Item = Entry> {
     denied.refusals.iter().filter_map(|(node, refusal)| {

@@ -18,7 +18,13 @@ static SCRIPT_HASH: LazyLock<String> =
 
 /// An absent key stays tracked for one to two times this long after its last use. Most are written
 /// by then, and need no request.
-const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The interval while more than [`MAX_UNHURRIED`] keys are tracked.
+const HURRIED_SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// More than the caches of `hints` keep, so a hurried sweep causes few extra reads.
+const MAX_UNHURRIED: usize = 1_024;
 
 /// The most keys of one script call.
 const MAX_BATCH: usize = 256;
@@ -28,7 +34,7 @@ const MAX_BATCH: usize = 256;
 pub(super) struct AbsentKeys {
     /// Whether each key has been used since the last sweep.
     names: HashMap<Vec<u8>, bool>,
-    sweep_at: Instant,
+    swept_at: Instant,
 }
 
 impl AbsentKeys {
@@ -50,15 +56,19 @@ impl AbsentKeys {
     }
 
     pub(super) fn next_sweep(&self) -> Option<Instant> {
-        (!self.names.is_empty()).then_some(self.sweep_at)
+        match self.names.len() {
+            0 => None,
+            1..=MAX_UNHURRIED => Some(self.swept_at + SWEEP_INTERVAL),
+            _ => Some(self.swept_at + HURRIED_SWEEP_INTERVAL),
+        }
     }
 
     /// Removes and returns the keys that have not been used for a whole interval.
     pub(super) fn take_unused(&mut self, now: Instant) -> Vec<Vec<u8>> {
-        if now < self.sweep_at {
+        if self.next_sweep().is_none_or(|due| now < due) {
             return Vec::new();
         }
-        self.sweep_at = now + SWEEP_INTERVAL;
+        self.swept_at = now;
         let unused = self.names.extract_if(|_, is_used| !std::mem::take(is_used));
         unused.map(|(name, _)| name).collect()
     }
