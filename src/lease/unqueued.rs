@@ -10,7 +10,7 @@ const MIN_PURGE_SIZE: usize = 64;
 
 /// A list of this size is also purged periodically. A stale entry keeps its lease's allocation,
 /// and after a burst no further lease may come to purge it.
-const MIN_SWEEP_SIZE: usize = 1024;
+const MIN_SWEEP_SIZE: usize = 2 * MIN_PURGE_SIZE;
 
 /// A list of at most twice as many entries as there were leases at the last purge, plus
 /// [`MIN_PURGE_SIZE`].

@@ -11,8 +11,9 @@ use crate::service::ledger::{Finding, Ledger};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// What a router may keep: its second connections, and the spare capacity of its tables.
-const MAX_GROWTH_PER_ROUTER: usize = 256 * 1024;
+/// What a router may keep: its second connections and the spare capacity of its tables take about
+/// 200 kB, and a node that has joined takes 130 kB.
+const MAX_GROWTH_PER_ROUTER: usize = 448 * 1024;
 
 /// Longer than the TTL of a wait queue, and than every cleanup timer of a router.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
