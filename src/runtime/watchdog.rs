@@ -11,7 +11,7 @@
 //! shared queue and wakes an idle worker, which solves both problems.
 //!
 //! Running the futures on a separate thread would be simpler, but every reply would then have to
-//! wake its caller across threads. `docs/evidence/README.md` has the cost of that.
+//! wake its caller across threads, which costs throughput even when nothing blocks.
 
 use std::collections::HashMap;
 use std::pin::Pin;

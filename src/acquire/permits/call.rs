@@ -100,12 +100,7 @@ impl AcquirePermitCall {
             self.each.leases.lifecycle().check()?;
             let mut obstacle = match self.attempt(&free).await? {
                 Ok(guards) => {
-                    if let Some(waiter) = &mut waiter {
-                        waiter.on_granted();
-                    }
-                    if let Some(ticket) = &mut turn {
-                        ticket.streak.count(guards[0].lease().read(LeaseState::rtt));
-                    }
+                    record_grant(&guards[0], &mut turn, waiter);
                     return Ok(guards);
                 }
                 Err(obstacle) => obstacle,
@@ -379,6 +374,16 @@ impl AcquirePermitCall {
             },
             other => other,
         }
+    }
+}
+
+/// Leaves the wait queue, and counts the grant toward this process's turn.
+fn record_grant(guard: &Guard, turn: &mut Turn, waiter: Option<Box<Waiter<'_>>>) {
+    if let Some(mut waiter) = waiter {
+        waiter.on_granted();
+    }
+    if let Some(ticket) = turn {
+        ticket.streak.count(guard.lease().read(LeaseState::rtt));
     }
 }
 

@@ -26,8 +26,8 @@ const HURRIED_SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// More than the caches of `hints` keep, so a hurried sweep causes few extra reads.
 const MAX_UNHURRIED: usize = 1_024;
 
-/// The most keys of one script call.
-const MAX_BATCH: usize = 256;
+/// The most keys of one script call. After a process has exited, only its first call may still run.
+const MAX_BATCH: usize = 4_096;
 
 /// The absent keys that the server tracks for this process, by their full names.
 #[derive(Debug, Default)]

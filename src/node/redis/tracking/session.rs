@@ -130,8 +130,12 @@ impl<'a> TrackingConnection<'a> {
                 }
             }
             if self.tracker.state.lock().is_closed {
-                // Waiters that the shutdown has ended leave their queues.
-                return self.ask().await;
+                // Waiters that the shutdown has ended leave their queues. The replies are awaited,
+                // because a server drops the remaining commands of a client that has gone.
+                self.ask().await?;
+                if self.asked.is_empty() {
+                    return Ok(());
+                }
             }
         }
     }
@@ -252,15 +256,26 @@ impl<'a> TrackingConnection<'a> {
         }
         let oldest = self.asked.pop_front();
         let (ask, _) = oldest.ok_or_else(|| malformed_reply("nothing"))?;
-        let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
         if matches!(first, Some(Value::Nil | Value::Int(0)))
             && let Some(name) = self.tracker.tracked_name(&ask)
         {
-            state.lock().absent.insert(name);
+            self.tracker.state.lock().absent.insert(name);
         }
-        match (ask, first) {
-            (TrackingCommand::Untrack, _) => {}
-            (TrackingCommand::Queue(request), _) => return self.on_queue_reply(request, whole),
+        match ask {
+            TrackingCommand::Untrack => Ok(()),
+            TrackingCommand::Queue(request) => self.on_queue_reply(request, whole),
+            ask => self.handle_value(ask, first),
+        }
+    }
+
+    /// Handles a reply that consists of a single value.
+    fn handle_value(
+        &mut self,
+        ask: TrackingCommand,
+        value: Option<Value<'_>>,
+    ) -> Result<(), NodeError> {
+        let (watchlist, state) = (&self.tracker.watchlist, &self.tracker.state);
+        match (ask, value) {
             (TrackingCommand::Watch(key, is_again), Some(Value::Nil)) => {
                 state.lock().hints.free(&key);
                 let event = if is_again {

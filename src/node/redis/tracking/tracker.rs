@@ -251,6 +251,9 @@ impl Tracker {
     /// Returns the absent keys that the server should stop tracking now.
     pub(super) fn take_unused_keys(&self, now: Instant) -> Vec<Vec<u8>> {
         let mut state = self.state.lock();
+        if state.is_closed {
+            return std::mem::take(&mut state.absent).all();
+        }
         let names = state.absent.take_unused(now);
         // The invalidation that follows must not be taken for a new waiter.
         for name in &names {
