@@ -15,6 +15,9 @@ const MIN_WINDOW: usize = 64;
 /// The largest window: twice what a connection to a distant server has in flight.
 const MAX_WINDOW: usize = 8_192;
 
+/// The most that the window grows in one round trip.
+const MAX_GROWTH: f64 = 8.0;
+
 /// The due renewals of the leases on one replica set.
 #[derive(Debug)]
 pub struct RenewalWindow<L> {
@@ -24,6 +27,8 @@ pub struct RenewalWindow<L> {
     window: usize,
     /// How long the last renewal took.
     latency: Duration,
+    /// How long the fastest renewal took. That part is distance, which no window can shorten.
+    min_latency: Duration,
 }
 
 /// A renewal in flight.
@@ -41,6 +46,7 @@ impl<L> Default for RenewalWindow<L> {
             in_flight: 0,
             window: MIN_WINDOW,
             latency: Duration::ZERO,
+            min_latency: Duration::MAX,
         }
     }
 }
@@ -85,12 +91,14 @@ impl<L> RenewalWindow<L> {
         self.in_flight -= 1;
     }
 
-    /// Records the outcome of a renewal, and sizes the window for a latency of `target`.
+    /// Records the outcome of a renewal, and sizes the window for a queueing delay of `target`.
     pub fn finish(&mut self, started: StartedRenewal, now: Instant, target: Duration) {
         self.in_flight -= 1;
         self.latency = now.saturating_since(started.at);
-        // By Little's law, latency is proportional to the renewals in flight once nodes are busy.
-        let factor = target.div_duration_f64(self.latency).min(2.0);
+        self.min_latency = self.min_latency.min(self.latency);
+        // By Little's law, the delay is proportional to the renewals in flight once nodes are busy.
+        let delay = self.latency - self.min_latency;
+        let factor = target.div_duration_f64(delay).min(MAX_GROWTH);
         let estimate = (started.in_flight as f64 * factor) as usize;
         let min = if factor < 1.0 {
             MIN_WINDOW
@@ -131,6 +139,20 @@ mod tests {
             }
         }
         expiries.iter().filter(|&&it| it > start + 10 * TTL).count()
+    }
+
+    #[test]
+    fn distance_does_not_keep_the_window_small() {
+        let (mut window, mut now) = (RenewalWindow::default(), Instant::default());
+        (0..4_000).for_each(|lease| window.push(now + TTL, lease, ()));
+        for _ in 0..3 {
+            let sent: Vec<_> = std::iter::from_fn(|| window.start_next(now)).collect();
+            now = now + TTL / 20;
+            for ((), started) in sent {
+                window.finish(started, now, TTL / 20);
+            }
+        }
+        assert!(window.is_idle());
     }
 
     #[test]

@@ -138,6 +138,10 @@ impl Window {
             return;
         }
         if took > SLOW_RTT_FACTOR * self.base_rtt + JITTER_MARGIN {
+            // A lone batch has queued behind nothing, so the path itself has become slower.
+            if self.batches == 1 {
+                self.base_rtt = took / SLOW_RTT_FACTOR;
+            }
             self.batches = (self.batches / 2).max(1);
             self.shrunk_at = now;
             self.in_time = 0;
@@ -261,5 +265,16 @@ mod tests {
             "{window:?}"
         );
         assert!(window.expected() > stall / 2, "{window:?}");
+    }
+
+    #[test]
+    fn the_window_reopens_soon_after_the_path_has_become_longer() {
+        let (mut window, mut now) = (Window::default(), Instant::default());
+        for rtt in std::iter::once(1).chain([100; 30]) {
+            let sent = RoundTrip::new(now);
+            now = now + Duration::from_millis(rtt);
+            window.answered(sent, now);
+        }
+        assert!(window.has_room(4));
     }
 }
