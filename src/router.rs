@@ -143,7 +143,8 @@ impl Router {
     /// Makes a single attempt to acquire the lock on `key`, without waiting for its holder.
     ///
     /// Of several simultaneous calls for a free key, exactly one wins. In quorum mode they can split
-    /// the replicas among them, and then try again for up to four node timeouts.
+    /// the replicas among them, and then try again after random delays. A call that finds no winner
+    /// within about eight node timeouts fails with [`Error::NoQuorum`].
     ///
     /// If this process already holds the key, no server is contacted. The timeout for each node is
     /// `router.node_timeout`, by default 5% of the TTL, clamped to between 50 ms and 1 s. If nodes

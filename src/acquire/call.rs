@@ -381,7 +381,7 @@ impl AcquireCall<'_> {
         self.call.rare().attempt_limiter.is_some() && self.limits.deadline.is_some_and(is_missed)
     }
 
-    fn node_timeout(&self) -> Duration {
+    pub(super) fn node_timeout(&self) -> Duration {
         self.call.leases.nodes().node_timeout(self.limits.ttl)
     }
 

@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::node::WatchEvent;
 use crate::node::wait_queue::{Join, QueueEntry, QueueStatus, SavedEntry};
 use crate::proto::lease::Key;
-use crate::proto::node::wait_queue::{Position, WaiterProfile};
+use crate::proto::node::wait_queue::{PermitDemand, Position, WaiterProfile};
 use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
 
@@ -43,6 +43,10 @@ const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// whose head would always be faster.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a waiter makes no attempt out of turn while the head collects several permits. It
+/// bounds the harm of a head that has died, and whose permits are never all free.
+const WEIGHTED_HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A call may race the head for this long before its deadline, or for half of a shorter wait.
 const MAX_RACE_TIME: Duration = Duration::from_secs(1);
 
@@ -60,12 +64,27 @@ pub(super) fn may_have_waiters(view_nodes: &ViewNodes, key: &Key, probe: bool) -
     all.find_map(|queues| queues.may_have_waiters(key, probe)) == Some(true)
 }
 
+/// Returns true if the node reports a queue for the semaphore `key`. Returns false at once if the
+/// node was asked just before.
+pub(super) async fn probe_semaphore(view_nodes: &ViewNodes, key: &Key) -> bool {
+    let placement = view_nodes.view.place(key);
+    let mut all = placement
+        .nodes()
+        .iter()
+        .filter_map(|&node| view_nodes.handle(node).node.wait_queues());
+    let queues = all.find(|queues| queues.may_have_waiters(key, false).is_some());
+    match queues.and_then(|queues| queues.probe_semaphore(key)) {
+        Some(mut answer) => answer.wait_for(|&has_queue| has_queue).await.is_ok(),
+        None => false,
+    }
+}
+
 /// The waits of one call between its attempts at one key. Dropping it leaves its place to the next
 /// local caller, or leaves the queue if there is none.
 pub(super) struct Waiter<'a> {
     key: &'a Key,
     /// The keys whose release ends a wait: `key` itself, or permits of that semaphore.
-    pub(super) watched: Arc<[Key]>,
+    watched: Arc<[Key]>,
     limits: Limits,
     life: &'a Lifecycle,
     /// `None` for a call that follows its own retry schedule, and does not queue.
@@ -131,10 +150,11 @@ impl<'a> Waiter<'a> {
         }
     }
 
-    /// Makes the waiter one for several permits.
-    pub(super) fn set_extra_permits(&mut self, extra: u8) {
+    /// Makes the waiter a caller of permits, which watches the `watched` ones.
+    pub(super) fn set_permits(&mut self, demand: PermitDemand, watched: Arc<[Key]>) {
+        self.watched = watched;
         if let Some(profile) = &mut self.profile {
-            profile.extra_permits = extra;
+            profile.permits = Some(demand);
         }
     }
 
@@ -225,11 +245,25 @@ impl<'a> Waiter<'a> {
         let now = clock::now();
         let last_attempt = Some(self.last_attempt_at(view_nodes)).filter(|&at| now < at);
         let limits = [last_attempt, self.limits.deadline].into_iter().flatten();
-        let limit = limits.fold(now + unprompted_retry_delay(), Instant::min);
+        let limit = limits.fold(now + WEIGHTED_HEAD_TIMEOUT, Instant::min);
+        let turn = async {
+            loop {
+                let due = limit.min(clock::now() + unprompted_retry_delay());
+                let is_over = clock::within(Some(due), self.reach_head(view_nodes))
+                    .await
+                    .is_some();
+                // U8: a periodic attempt would take one of the permits that the head is collecting.
+                let head = self.position.map(|it| WaiterProfile::from_id(it.head));
+                if is_over || due == limit || head.is_none_or(|head| head.weight() == 1) {
+                    return;
+                }
+                self.entry.iter().for_each(QueueEntry::refresh);
+            }
+        };
         tokio::select! {
             biased;
             () = interrupted => {}
-            _ = clock::within(Some(limit), self.reach_head(view_nodes)) => {}
+            () = turn => {}
         }
     }
 
@@ -334,7 +368,7 @@ impl<'a> Waiter<'a> {
 /// Returns what blocks `waiter`, as far as that can be known without an attempt.
 fn assumed_conflict(view_nodes: &ViewNodes, key: &Key, waiter: WaiterProfile) -> Conflict {
     let mut conflict = Conflict::busy_everywhere(&view_nodes.view.place(key));
-    conflict.need_extra_keys(waiter.extra_permits);
+    conflict.set_needed(waiter.weight());
     conflict
 }
 

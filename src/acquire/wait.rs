@@ -174,9 +174,9 @@ impl Conflict {
         }
     }
 
-    /// Makes the waiter wait for `extra` more keys than one.
-    pub(super) fn need_extra_keys(&mut self, extra: u8) {
-        self.needed = 1 + usize::from(extra);
+    /// Makes the waiter wait until this many of its keys are free, or all of them.
+    pub(super) fn set_needed(&mut self, keys: u16) {
+        self.needed = keys.into();
     }
 
     /// Makes the waiter try again within `delay`, even if it is not notified.
@@ -206,9 +206,10 @@ impl Conflict {
     fn watch(&self, view_nodes: &ViewNodes, keys: &[Key]) -> Option<KeysWatch> {
         let watch = |key| self.watch_one(view_nodes, key);
         let watches: Vec<_> = keys.iter().filter_map(watch).collect();
-        (watches.len() >= self.needed).then_some(KeysWatch {
+        let needed = self.needed.min(keys.len());
+        (watches.len() >= needed).then_some(KeysWatch {
             watches,
-            needed: self.needed,
+            needed,
             event: WatchEvent::Free,
         })
     }

@@ -23,7 +23,7 @@ impl<'a> AcquireCall<'a> {
         let profile = self.may_queue().then_some(WaiterProfile {
             is_reader,
             rtt,
-            extra_permits: 0,
+            permits: None,
         });
         let saved = turn.as_ref().map(Ticket::saved_entry).unwrap_or_default();
         Box::new(Waiter::new(self.key, self.limits, life, profile, saved))

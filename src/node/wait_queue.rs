@@ -61,6 +61,12 @@ pub trait WaitQueues: Send + Sync {
     /// Returns whether this process has seen signs of a queue for `key`, or `None` if the node
     /// cannot keep queues at the moment. With `probe`, also asks the node in the background.
     fn may_have_waiters(&self, key: &Key, probe: bool) -> Option<bool>;
+
+    /// Asks whether a semaphore has a queue, unless [`Self::may_have_waiters`] is up to date. The
+    /// channel closes with the answer.
+    fn probe_semaphore(&self, _key: &Key) -> Option<watch::Receiver<bool>> {
+        None
+    }
 }
 
 /// Keeps the place of a call that has given up for the next caller of its process (U2).

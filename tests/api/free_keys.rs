@@ -176,3 +176,21 @@ async fn the_default_wait_outlasts_a_crashed_holder() {
         "{left} ms"
     );
 }
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_try_for_several_permits_outlasts_a_rival_that_got_some_of_them() {
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let router = cluster
+        .builder()
+        .replicas(3)
+        .permits(KEY, 3)
+        .connect()
+        .await
+        .unwrap();
+    let rival = router.permits(KEY).try_acquire().await.unwrap();
+    let mut call = router.permits(KEY).try_acquire().weight(3).into_future();
+    assert!(ringlock_test_support::is_waiting(&mut call).await);
+    drop(rival);
+    drop(call.await.unwrap());
+}

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use redis::Commands;
 use ringlock::{Permits, Router};
-use ringlock_test_support::{Arm, Cluster, KEY, ms};
+use ringlock_test_support::{Arm, Cluster, KEY, TEST_TIMEOUT, TestNode, eventually, ms};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -62,4 +63,62 @@ async fn a_call_that_times_out_in_the_queue_says_so() {
             "{error}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn long_jobs_do_not_overtake_a_call_for_all_permits() {
+    let (cluster, mut jobs) = (Cluster::start(Arm::Memory, 1), JoinSet::new());
+    for _ in 0..3 {
+        let permits = connect(&cluster).await.permits(KEY);
+        jobs.spawn(async move {
+            while permits
+                .with(async |_| sleep(ms(12_000)).await)
+                .await
+                .is_ok()
+            {}
+        });
+        sleep(ms(3_500)).await;
+    }
+    drop(
+        connect(&cluster)
+            .await
+            .permits(KEY)
+            .acquire()
+            .weight(3)
+            .await
+            .unwrap(),
+    );
+}
+
+/// The head is a process that never takes its two permits.
+#[tokio::test]
+async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let TestNode::Redis(server) = &cluster.nodes[0] else {
+        panic!("no server");
+    };
+    let connect = async || {
+        cluster
+            .builder()
+            .permits(KEY, 3)
+            .node_timeout(TEST_TIMEOUT)
+            .connect()
+            .await
+            .unwrap()
+            .permits(KEY)
+    };
+    let (first, second) = (connect().await, connect().await);
+    let (queue, head) = (
+        format!("ringlock!q:{KEY}#*"),
+        "00000000000000012000002003000001",
+    );
+    let queued = || server.client().zcard::<_, usize>(&queue).unwrap();
+    let () = server.client().zadd(&queue, head, 1).unwrap();
+    let _spare = first.acquire().await.unwrap();
+    assert_eq!(queued(), 1, "the head keeps its place");
+    let _out_of_turn = first.try_acquire().await.unwrap();
+    let waiter = tokio::spawn(second.acquire().into_future());
+    eventually(TEST_TIMEOUT, "the newcomer queues", || queued() == 2).await;
+    assert!(!waiter.is_finished());
 }

@@ -117,7 +117,7 @@ fn compare(server: &RedisServer, script: &str, seed: u64) -> Result<(), String> 
         let profile = WaiterProfile {
             is_reader: rng.random(),
             rtt: Duration::ZERO,
-            extra_permits: 0,
+            permits: None,
         };
         let waiter = profile.id(rng.random_range(0..=CONNECTED), 0);
         match rng.random_range(0..6) {

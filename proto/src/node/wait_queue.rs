@@ -1,13 +1,15 @@
 //! The first-come, first-served queue of the processes that wait for one key (PROTOCOL U1 to U7).
 //!
 //! The queue is advisory. It decides which waiter tries next, and never who holds the lock.
-//! In-memory nodes and the model checker run this type, and `queue.lua` follows it.
+//! In-memory nodes and the model checker run this type, and `queue.lua` follows it. To save round
+//! trips, that script also admits several callers of permits at once (U8).
 
 use std::time::Duration;
 
-/// Identifies a waiter among all processes. In hex digits: 16 for its process, 1 that marks a
-/// reader, 3 for its round-trip time in milliseconds, 2 for its extra permits, and 10 for its
-/// number in the process.
+/// Identifies a waiter among all processes. In hex digits: 16 for its process, 1 for its kind, 3
+/// for its round-trip time in milliseconds, and 12 for its number in the process. The kind is 1 for
+/// a reader. It is 2 for a caller of permits, whose last 12 digits start with 3 for its weight and
+/// 3 for the semaphore's limit.
 pub type WaiterId = u128;
 
 /// The longest round-trip time that a waiter can claim. It bounds the wait for a dead head.
@@ -20,18 +22,38 @@ pub struct WaiterProfile {
     pub is_reader: bool,
     /// How long the waiter's last attempt took.
     pub rtt: Duration,
-    /// How many permits beyond the first must be free before the waiter can proceed.
-    pub extra_permits: u8,
+    /// What the waiter wants of a semaphore.
+    pub permits: Option<PermitDemand>,
+}
+
+/// The size of a call for permits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PermitDemand {
+    /// How many permits the call needs.
+    pub weight: u16,
+    /// How many permits the semaphore has.
+    pub limit: u16,
 }
 
 impl WaiterProfile {
     /// Returns the id of such a waiter.
     pub fn id(self, process: u64, number: u64) -> WaiterId {
+        let (kind, rest) = match self.permits {
+            None => (u8::from(self.is_reader), number % (1 << 48)),
+            Some(PermitDemand { weight, limit }) => (
+                2,
+                u64::from(weight) << 36 | u64::from(limit) << 24 | number & 0xff_ffff,
+            ),
+        };
         WaiterId::from(process) << 64
-            | WaiterId::from(self.is_reader) << 60
+            | WaiterId::from(kind) << 60
             | self.rtt.min(MAX_RTT).as_millis() << 48
-            | WaiterId::from(self.extra_permits) << 40
-            | WaiterId::from(number % (1 << 40))
+            | WaiterId::from(rest)
+    }
+
+    /// Returns how many keys must be free for the waiter: its permits, or the one lock.
+    pub fn weight(self) -> u16 {
+        self.permits.map_or(1, |demand| demand.weight.max(1))
     }
 
     /// Extracts the profile from an id.
@@ -39,7 +61,10 @@ impl WaiterProfile {
         Self {
             is_reader: id >> 60 & 0xf == 1,
             rtt: Duration::from_millis((id >> 48 & 0xfff) as u64).min(MAX_RTT),
-            extra_permits: (id >> 40) as u8,
+            permits: (id >> 60 & 0xf == 2).then_some(PermitDemand {
+                weight: (id >> 36 & 0xfff) as u16,
+                limit: (id >> 24 & 0xfff) as u16,
+            }),
         }
     }
 }

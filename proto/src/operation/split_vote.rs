@@ -13,7 +13,7 @@ use crate::quorum::{Placement, VoterSet};
 use crate::time::Instant;
 
 /// How long a call retries split votes, in node timeouts. With a silent replica, each takes one.
-const MAX_RETRY_ROUNDS: u32 = 4;
+const MAX_RETRY_ROUNDS: u32 = 8;
 
 /// A node, and the fingerprint of the entry that it has reported.
 type Entry = (NodeIndex, Option<u16>);
@@ -85,13 +85,17 @@ impl SplitVotes {
         if now >= first + MAX_RETRY_ROUNDS * node_timeout {
             return SplitStep::Undecided;
         }
-        // The jitter must exceed the time that an attempt takes, or the rivals collide again.
-        let base = Backoff::SPLIT.base.max(2 * now.saturating_since(began));
-        let backoff = Backoff {
-            base,
-            cap: node_timeout / 4,
-        };
         self.count += 1;
+        let backoff = split_backoff(now.saturating_since(began), node_timeout);
         SplitStep::RetryAt(now + backoff.wait(self.count, random))
+    }
+}
+
+/// Returns the backoff after an attempt that `took` this long. The jitter must exceed that time, or
+/// the rivals collide again.
+pub fn split_backoff(took: Duration, node_timeout: Duration) -> Backoff {
+    Backoff {
+        base: Backoff::SPLIT.base.max(2 * took),
+        cap: node_timeout / 4,
     }
 }

@@ -4,16 +4,20 @@
 //! local queue, where one caller at a time asks the nodes and later callers line up behind it.
 //! That caller takes its place among the waiting processes as it would for a lock (`fifo.rs`).
 
+mod picks;
+mod waiting;
+
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use self::picks::Picks;
+use self::waiting::record_grant;
 use crate::acquire::Acquire;
 use crate::acquire::call::{AcquireCall, Turn, count_grant, record_outcome};
 use crate::acquire::failure::FailedAttempt;
-use crate::acquire::fifo::{self, Waiter};
 use crate::acquire::permits::AcquirePermit;
+use crate::acquire::permits::guard::slot;
 use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
 use crate::acquire::wait::RetryPacer;
@@ -26,20 +30,9 @@ use crate::lease::local_queue::queue::Blocker;
 use crate::lease::operation::Operation;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Key, Permit};
-use crate::proto::lease_record::state::LeaseState;
 use crate::proto::operation::permits::{PermitAttempt, PermitChoice, PermitGrant};
 use crate::proto::operation::running::{Outcome, Running};
 use crate::proto::time::Instant;
-
-/// The maximum number of immediate retries for permits that nodes reported as free (Q3). Other
-/// clients may be competing for the same permits.
-const MAX_PICKS: u32 = 16;
-
-/// The maximum number of permits that a waiter watches.
-const MAX_WATCHED_PERMITS: u16 = 64;
-
-/// How often the first waiter of a larger semaphore tries for the permits that it does not watch.
-const UNWATCHED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One acquire call for permits.
 struct AcquirePermitCall {
@@ -56,6 +49,8 @@ struct Refused {
     limit: u16,
     /// The permits that an immediate retry may get.
     free: Vec<u16>,
+    /// Whether the attempt got some of its permits, and has released them again.
+    is_partial: bool,
 }
 
 impl AcquirePermit {
@@ -85,27 +80,30 @@ impl AcquirePermitCall {
         // The waiter is dropped first, so that the next turn can inherit its place.
         let mut turn = None;
         let mut waiter = None;
-        if !self.each.retry.is_one_try() && self.has_waiters(&queue) {
+        let mut first = self.attempt_unless_queued(&queue).await?;
+        if first.is_none() {
             let has_waited;
             (turn, has_waited) = self.turn().await?;
             waiter = self.yield_to_others(&queue, &mut turn, has_waited).await?;
         }
         let mut pacer = RetryPacer::default();
         let call = self.call_for(&self.semaphore);
-        let restart_by = call.restart_deadline();
-        let mut restarts = Restarts::new(self.limits, restart_by);
-        let (mut attempts, mut picks) = (0, 0);
+        let mut restarts = Restarts::new(self.limits, call.restart_deadline());
+        let (mut attempts, mut picks) = (0, Picks::default());
         let mut free = Vec::new();
         loop {
-            self.each.leases.lifecycle().check()?;
-            let mut obstacle = match self.attempt(&free).await? {
+            let attempted = match first.take() {
+                Some(first) => first,
+                None => self.attempt(&free).await?,
+            };
+            let mut obstacle = match attempted {
                 Ok(guards) => {
                     record_grant(&guards[0], &mut turn, waiter);
                     return Ok(guards);
                 }
                 Err(obstacle) => obstacle,
             };
-            free = std::mem::take(&mut obstacle.free);
+            free.clone_from(&obstacle.free);
             if restarts
                 .is_due(&mut obstacle.failed, call.is_last(attempts + 1))
                 .await?
@@ -113,14 +111,10 @@ impl AcquirePermitCall {
                 continue;
             }
             attempts += 1;
-            if free.len() >= self.weight.into()
-                && picks < MAX_PICKS
-                && (picks == 0 || clock::now() < restart_by)
-            {
-                picks += 1;
+            if picks.is_due(&call, self.weight, &obstacle).await {
                 continue;
             }
-            picks = 0;
+            picks = Picks::default();
             let error = self.semaphore_error(&obstacle);
             let give_up = |error| self.limits.give_up(attempts, error);
             if self.each.retry.is_one_try() || !error.is_transient() {
@@ -153,52 +147,6 @@ impl AcquirePermitCall {
         self.semaphore.permit(Permit::Any)
     }
 
-    /// Returns true if callers of this or another process may be waiting already.
-    fn has_waiters(&self, queue: &Key) -> bool {
-        let leases = &self.each.leases;
-        leases.queues.last_failure(queue).is_some()
-            || fifo::may_have_waiters(&leases.nodes(), queue, true)
-    }
-
-    /// Waits behind the processes that are queued for the semaphore, if there are any (U8).
-    async fn yield_to_others<'a>(
-        &'a self,
-        queue: &'a Key,
-        turn: &mut Turn,
-        has_waited: bool,
-    ) -> Result<Option<Box<Waiter<'a>>>, Error> {
-        let (leases, view_nodes) = (&self.each.leases, self.each.leases.nodes());
-        let streak = turn
-            .as_ref()
-            .map(|ticket| ticket.streak)
-            .unwrap_or_default();
-        // Callers that have waited together share their process's turn while permits are free.
-        // Otherwise a large semaphore would grant only one permit per pass through the queue.
-        let shares_turn = has_waited && streak.may_continue(leases.defaults.max_local_handoffs);
-        if shares_turn || !fifo::may_have_waiters(&view_nodes, queue, false) {
-            return Ok(None);
-        }
-        let permits = self.limit(&view_nodes)?;
-        let mut waiter = self.call_for(queue).waiter(turn, streak.rtt());
-        self.watch_permits(&mut waiter, permits);
-        let _waiting = leases.counters().waiting.enter();
-        let wait = async {
-            if waiter.follow(&view_nodes).await {
-                if let Some(ticket) = turn {
-                    ticket.failed(&Error::Exhausted {
-                        key: self.semaphore.clone(),
-                        permits,
-                        holder: None,
-                        remaining: None,
-                    });
-                }
-                waiter.wait_for_turn(&view_nodes).await;
-            }
-        };
-        leases.suspended(wait).await?;
-        Ok(Some(waiter))
-    }
-
     /// Returns the single-key call for `key`, which names a permit or the semaphore's queue.
     fn call_for<'a>(&'a self, key: &'a Key) -> AcquireCall<'a> {
         let (call, limits) = (&self.each, self.limits);
@@ -224,44 +172,6 @@ impl AcquirePermitCall {
         }
     }
 
-    /// Waits until a permit may be free. Returns false if the deadline comes first.
-    async fn wait(
-        &self,
-        waiter: &mut Waiter<'_>,
-        pacer: &mut RetryPacer,
-        obstacle: &mut Refused,
-    ) -> bool {
-        let _waiting = self.each.leases.counters().waiting.enter();
-        let Refused { failed, limit, .. } = obstacle;
-        failed
-            .conflict
-            .need_extra_keys(self.watch_permits(waiter, *limit));
-        if *limit > MAX_WATCHED_PERMITS {
-            failed.conflict.retry_within(UNWATCHED_RETRY_INTERVAL);
-        }
-        waiter
-            .wait(
-                pacer,
-                &failed.view_nodes,
-                &failed.conflict,
-                self.limits.deadline,
-            )
-            .await
-    }
-
-    /// Chooses the permits that `waiter` watches. Returns how many beyond one must become free.
-    fn watch_permits(&self, waiter: &mut Waiter<'_>, limit: u16) -> u8 {
-        let (first, count) = (rand::random_range(0..limit), limit.min(MAX_WATCHED_PERMITS));
-        let permit = |offset| {
-            self.semaphore
-                .permit(Permit::Number((first + offset) % limit))
-        };
-        waiter.watched = (0..count).map(permit).collect();
-        let extra = (self.weight.min(count) - 1) as u8;
-        waiter.set_extra_permits(extra);
-        extra
-    }
-
     /// Returns the semaphore's number of permits (Q1). Fails if the call can never be granted.
     fn limit(&self, view_nodes: &ViewNodes) -> Result<u16, Error> {
         let (key, weight) = (self.semaphore.clone(), self.weight);
@@ -279,6 +189,7 @@ impl AcquirePermitCall {
     /// Makes one attempt at all requested permits, under one view and its permit limit (Q1).
     /// Prefers the permits in `free`, which nodes have reported as free.
     async fn attempt(&self, free: &[u16]) -> Result<Result<Vec<Guard>, Refused>, Error> {
+        self.each.leases.lifecycle().check()?;
         let view_nodes = self.each.leases.nodes();
         let (limit, weight) = (self.limit(&view_nodes)?, self.weight);
         let placement = view_nodes.view.place(&self.semaphore);
@@ -304,10 +215,20 @@ impl AcquirePermitCall {
         for answer in join_all(asked).await {
             match answer {
                 Ok(more) => guards.extend(more),
-                Err(failed) => obstacle = Some(failed),
+                // G12: a split vote is the refusal that calls for a retry.
+                Err(refused) if obstacle.is_none() || refused.failed.split.is_some() => {
+                    obstacle = Some(refused)
+                }
+                Err(_) => {}
             }
         }
-        if let Some(obstacle) = obstacle {
+        if let Some(mut obstacle) = obstacle {
+            obstacle.is_partial = !guards.is_empty();
+            obstacle
+                .free
+                .extend(guards.iter().map(|guard| slot(guard.key())));
+            obstacle.free.sort_unstable();
+            obstacle.free.dedup();
             return Ok(Err(obstacle));
         }
         guards.sort_by_key(|guard| guard.key().as_permit());
@@ -333,6 +254,7 @@ impl AcquirePermitCall {
             failed,
             limit: choice.limit,
             free,
+            is_partial: false,
         };
         match attempt.by(by).await {
             Some(Outcome::Permits(Err(denied))) => {
@@ -374,16 +296,6 @@ impl AcquirePermitCall {
             },
             other => other,
         }
-    }
-}
-
-/// Leaves the wait queue, and counts the grant toward this process's turn.
-fn record_grant(guard: &Guard, turn: &mut Turn, waiter: Option<Box<Waiter<'_>>>) {
-    if let Some(mut waiter) = waiter {
-        waiter.on_granted();
-    }
-    if let Some(ticket) = turn {
-        ticket.streak.count(guard.lease().read(LeaseState::rtt));
     }
 }
 

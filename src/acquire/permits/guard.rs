@@ -109,7 +109,7 @@ impl PermitGuard {
 }
 
 /// Returns the permit number in `key`.
-fn slot(key: &Key) -> u16 {
+pub(super) fn slot(key: &Key) -> u16 {
     match key.as_permit() {
         Some(Permit::Number(number)) => number,
         // Unreachable: a granted permit always has a number.

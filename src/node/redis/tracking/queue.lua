@@ -2,10 +2,29 @@
 -- KEYS: the queue, the waiter hint
 -- ARGV: 'remove', waiter, channel prefix, lock key
 --       'join' or 'follow', waiter, earlier ticket or '', the queue's TTL, the hint's TTL
+--       A caller of permits appends the prefix of the permits' names.
 -- 'follow' joins only a queue that has waiters. Both return {ticket, waiters ahead, head}, or {}
 -- if the queue is not in use.
 local queue, waiter = KEYS[1], ARGV[2]
 local ahead = redis.call('ZRANK', queue, waiter)
+local wants_permits = waiter:sub(17, 17) == '2'
+
+local function weight(id) return tonumber(id:sub(21, 23), 16) or 1 end
+
+-- U8: returns the first waiters for which enough permits are free, and how many are left after all
+-- waiters.
+local function admitted()
+  local names, free, first = {}, 0, {}
+  for n = 1, tonumber(waiter:sub(24, 26), 16) do names[n] = ARGV[#ARGV] .. n - 1 end
+  for _, holder in ipairs(redis.call('MGET', unpack(names))) do
+    if not holder then free = free + 1 end
+  end
+  for _, id in ipairs(redis.call('ZRANGE', queue, 0, free)) do
+    free = free - weight(id)
+    if free >= 0 then first[#first + 1] = id end
+  end
+  return first, free
+end
 
 if ARGV[1] == 'remove' then
   if ahead then redis.call('ZREM', queue, waiter) end
@@ -17,6 +36,10 @@ if ARGV[1] == 'remove' then
     if redis.call('PUBLISH', ARGV[3] .. head:sub(1, 16), head .. ARGV[4]) > 0 and not are_readers then break end
     redis.call('ZREM', queue, head)
   end
+  if ahead and wants_permits then
+    local first = admitted()
+    for n = 2, #first do redis.call('PUBLISH', ARGV[3] .. first[n]:sub(1, 16), first[n] .. ARGV[4]) end
+  end
   return {}
 end
 
@@ -25,7 +48,9 @@ if redis.call('GET', KEYS[2]) == '1' then return {} end
 local ticket = tonumber(ARGV[3])
 if not ahead then
   local last = redis.call('ZRANGE', queue, -1, -1, 'WITHSCORES')[2]
-  if not last and ARGV[1] == 'follow' then return {} end
+  if ARGV[1] == 'follow' then
+    if not last or wants_permits and select(2, admitted()) >= weight(waiter) then return {} end
+  end
   local tail = (last or 0) + 1
   ticket = math.min(ticket or tail, tail)
   redis.call('ZADD', queue, ticket, waiter)
@@ -36,4 +61,5 @@ end
 local head = ahead == 0 and waiter or redis.call('ZRANGE', queue, 0, 0)[1]
 redis.call('PEXPIRE', queue, ARGV[4])
 redis.call('SET', KEYS[2], 'q', 'PX', ARGV[5])
+if wants_permits and ahead > 0 and ahead < #admitted() then ahead = 0 end
 return {ticket, ahead, head}

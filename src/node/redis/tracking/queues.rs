@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::node::redis::options::permit_names;
 use crate::node::redis::resp::encoder::{array, bulk, bulk_number, bulk_with_prefix, command};
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
@@ -52,7 +53,7 @@ pub(super) enum QueueCommand {
     /// queue until that name is written again, which leaks memory for keys that are used once.
     SkipTracking,
     /// Asks whether a queue exists, by `PEXPIRE`: every user may send that, and it is not tracked.
-    Probe(Key),
+    Probe(Key, Option<watch::Sender<bool>>),
 }
 
 /// This process's part in the queues of one server.
@@ -61,6 +62,7 @@ pub(super) struct Queues {
     /// The upper half of the ids of this process's waiters, and the end of its channel's name.
     process: u64,
     key_prefix: Vec<u8>,
+    permit_prefix: Vec<u8>,
     channel_prefix: String,
     waiters: Waiters,
     /// The waiter that last joined each key's queue, until it leaves.
@@ -86,6 +88,7 @@ impl Queues {
         Self {
             process: random::unique_id(),
             key_prefix: format!("{namespace}!q:").into(),
+            permit_prefix: permit_names(namespace),
             // Below the prefix of recalls, so that one ACL pattern covers both.
             channel_prefix: format!("{namespace}!r:q"),
             waiters: Waiters::default(),
@@ -158,15 +161,21 @@ impl Queues {
         self.outbox.extend([QueueCommand::SkipTracking, command]);
     }
 
-    /// Asks whether `key` has a queue. Returns false for a semaphore that was probed just before.
-    pub(super) fn probe(&mut self, key: &Key, now: Instant) -> bool {
+    /// Asks whether a semaphore has a queue, unless that was done just before.
+    pub(super) fn probe_semaphore(
+        &mut self,
+        key: &Key,
+        now: Instant,
+    ) -> Option<watch::Receiver<bool>> {
         if now >= self.probed.1 {
             self.probed = (HashSet::new(), now + SEMAPHORE_PROBE_INTERVAL);
         }
-        let is_due = key.as_permit().is_none() || self.probed.0.insert(key.clone());
-        self.outbox
-            .extend(is_due.then(|| QueueCommand::Probe(key.clone())));
-        is_due
+        self.probed.0.insert(key.clone()).then(|| {
+            let (sender, has_queue) = watch::channel(false);
+            self.outbox
+                .push(QueueCommand::Probe(key.clone(), Some(sender)));
+            has_queue
+        })
     }
 
     pub(super) fn is_contended(&self, key: &Key) -> bool {
@@ -212,10 +221,13 @@ impl Queues {
                 [&self.key_prefix, hint_prefix].map(|prefix| [prefix, key.as_bytes()].concat());
             let (hash, id) = (SCRIPT_HASH.as_bytes(), format!("{waiter:0ID_DIGITS$x}"));
             let start: [&[u8]; 5] = [b"EVALSHA", hash, b"2", &queue, &hint];
-            command(
-                out,
-                &[&start[..], &[verb.as_bytes(), id.as_bytes()], rest].concat(),
-            );
+            let mut words = [&start[..], &[verb.as_bytes(), id.as_bytes()], rest].concat();
+            let semaphore = WaiterProfile::from_id(*waiter)
+                .permits
+                .and(key.as_bytes().strip_suffix(b"*"));
+            let permits = semaphore.map(|name| [&self.permit_prefix, name].concat());
+            words.extend(permits.as_deref());
+            command(out, &words);
         };
         match request {
             QueueCommand::LoadScript => command(out, &[b"SCRIPT", b"LOAD", SCRIPT.as_bytes()]),
@@ -241,7 +253,7 @@ impl Queues {
                 call(key, "remove", waiter, &rest);
             }
             QueueCommand::SkipTracking => command(out, &[b"CLIENT", b"CACHING", b"NO"]),
-            QueueCommand::Probe(key) => {
+            QueueCommand::Probe(key, _) => {
                 array(out, 3);
                 bulk(out, b"PEXPIRE");
                 bulk_with_prefix(out, &self.key_prefix, key.as_bytes());
@@ -279,8 +291,13 @@ impl Queues {
                     None => _ = self.waiters.set_status(waiter, QueueStatus::Unavailable),
                 }
             }
-            (QueueCommand::Probe(key), Some(Value::Int(0))) => _ = self.contended.remove(&key),
-            (QueueCommand::Probe(key), Some(Value::Int(1))) => self.mark_contended(&key),
+            (QueueCommand::Probe(key, _), Some(Value::Int(0))) => _ = self.contended.remove(&key),
+            (QueueCommand::Probe(key, caller), Some(Value::Int(1))) => {
+                self.mark_contended(&key);
+                if let Some(caller) = caller {
+                    caller.send_replace(true);
+                }
+            }
             (QueueCommand::LoadScript, Some(Value::Bulk(_)))
             | (QueueCommand::SkipTracking, Some(Value::Status(_)))
             | (QueueCommand::Remove(..), Some(Value::List(0))) => {}

@@ -406,6 +406,16 @@ impl WaitQueues for Tracker {
         queues.has_waiters() || queues.pending_removals > 0
     }
 
+    fn probe_semaphore(&self, key: &Key) -> Option<watch::Receiver<bool>> {
+        let answer = self
+            .state
+            .lock()
+            .queues
+            .probe_semaphore(key, clock::now())?;
+        self.changed.notify_one();
+        Some(answer)
+    }
+
     fn may_have_waiters(&self, key: &Key, probe: bool) -> Option<bool> {
         let mut state = self.state.lock();
         if !state.can_queue() {
@@ -413,10 +423,11 @@ impl WaitQueues for Tracker {
         }
         let is_contended = state.queues.is_contended(key);
         // A join writes the waiter hint, so a tracked hint announces a new queue by itself.
-        if probe
-            && (is_contended || !state.hints.waiter_hints.is_tracked_as_absent(key))
-            && state.queues.probe(key, clock::now())
-        {
+        if probe && (is_contended || !state.hints.waiter_hints.is_tracked_as_absent(key)) {
+            state
+                .queues
+                .outbox
+                .push(QueueCommand::Probe(key.clone(), None));
             self.changed.notify_one();
         }
         (!state.is_unreachable).then_some(is_contended)
