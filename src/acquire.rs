@@ -12,6 +12,7 @@ pub(crate) mod many;
 pub(crate) mod permits;
 mod restart;
 pub(crate) mod retry;
+mod second_try;
 pub(crate) mod settings;
 mod shared;
 pub(crate) mod wait;
@@ -111,6 +112,7 @@ struct RareSettings {
     /// Set for the keys of `acquire_many`.
     attempt_limiter: Option<Arc<AttemptLimiter>>,
     is_shared: bool,
+    is_second_try: bool,
 }
 
 static DEFAULT_RARE_SETTINGS: RareSettings = RareSettings::DEFAULTS;
@@ -127,6 +129,7 @@ impl RareSettings {
         started: None,
         attempt_limiter: None,
         is_shared: false,
+        is_second_try: false,
     };
 
     /// Returns true if the key may stay locked after the lease ends (R5).

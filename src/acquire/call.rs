@@ -35,6 +35,7 @@ use crate::acquire::failure::FailedAttempt;
 use crate::acquire::fifo::Waiter;
 use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
+use crate::acquire::second_try;
 use crate::clock;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
@@ -84,7 +85,18 @@ impl Acquire {
         } else {
             self.write(&mut metrics).await
         };
-        locked.map_err(|error| metrics.failed(error))
+        let error = match locked {
+            Ok(guard) => return Ok(guard),
+            Err(error) => metrics.failed(error),
+        };
+        let is_too_slow = matches!(error, Error::TooSlow { .. });
+        let Some(again) = is_too_slow.then(|| self.second_try()).flatten() else {
+            return Err(error);
+        };
+        let guard = Box::pin(second_try::run(again.into_future(), |guard| {
+            guard.loss().is_some()
+        }));
+        guard.await.ok_or(error)
     }
 
     async fn write(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 pub use self::guard::PermitGuard;
 use crate::acquire::settings::settings;
-use crate::acquire::{Acquire, Acquiring};
+use crate::acquire::{Acquire, Acquiring, second_try};
 use crate::clock;
 use crate::error::Error;
 use crate::lease::leases::Leases;
@@ -231,6 +231,17 @@ impl AcquirePermit {
     }
 
     async fn take(self) -> Result<PermitGuard, Error> {
+        let taken = self.clone().take_once().await;
+        let is_too_slow = matches!(taken, Err(Error::TooSlow { .. }));
+        let Some(each) = is_too_slow.then(|| self.each.second_try()).flatten() else {
+            return taken;
+        };
+        let again = Self { each, ..self }.into_future();
+        let permit = second_try::run(again, |permit| permit.loss().is_some()).await;
+        permit.map_or(taken, Ok)
+    }
+
+    async fn take_once(self) -> Result<PermitGuard, Error> {
         let leases = Arc::clone(&self.each.leases);
         let mut call = CallMetrics::begin(leases.counters());
         let _active = leases.active_calls.enter();

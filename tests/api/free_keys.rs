@@ -1,5 +1,6 @@
 //! A free key is granted, whatever has just happened around it.
 
+use futures_util::{StreamExt, stream};
 use redis::{Commands, cmd};
 use ringlock::{Change, Key, Router};
 use ringlock_test_support::{
@@ -193,4 +194,31 @@ async fn a_try_for_several_permits_outlasts_a_rival_that_got_some_of_them() {
     assert!(ringlock_test_support::is_waiting(&mut call).await);
     drop(rival);
     drop(call.await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn scopes_in_a_buffered_stream_outlast_a_slow_consumer() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let router = cluster.builder().permits("job", 1).connect().await.unwrap();
+    cluster.memory(0).set_delay(ms(1));
+    let job = async |number: u32| {
+        let key = format!("job/{number}");
+        match number % 4 {
+            0 => router.with(key, async |_| ()).await,
+            1 => router.acquire(key).shared().with(async |_| ()).await,
+            2 => router.permits(key).with(async |_| ()).await,
+            _ => {
+                router
+                    .acquire_all([format!("{key}/other"), key])
+                    .with(async |_| ())
+                    .await
+            }
+        }
+    };
+    let mut results = stream::iter(0..100).map(job).buffer_unordered(16);
+    while let Some(result) = results.next().await {
+        result.unwrap();
+        tokio::time::sleep(ms(4_000)).await;
+    }
 }

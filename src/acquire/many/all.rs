@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::acquire::many::call::AcquireAllCall;
 use crate::acquire::many::check_count;
 use crate::acquire::many::guard_set::GuardSet;
+use crate::acquire::second_try;
 use crate::acquire::settings::settings;
 use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
@@ -199,10 +200,25 @@ impl AcquireAll {
                 return Ok(GuardSet::new(guards));
             }
             // After a shutdown, the next round fails with `Closed`.
-            if acquire_call.each.retry.is_one_try() && !leases.lifecycle().is_shut() {
-                return Err(call.failed(acquire_call.too_slow(&keys)));
+            let is_late = acquire_call
+                .limits
+                .deadline
+                .is_some_and(|end| clock::now() >= end);
+            if (is_late || acquire_call.each.retry.is_one_try()) && !leases.lifecycle().is_shut() {
+                break;
             }
         }
+        let error = call.failed(acquire_call.too_slow(&keys));
+        let Some(each) = acquire_call.each.second_try() else {
+            return Err(error);
+        };
+        let again = Self {
+            each,
+            keys: Ok(keys),
+            shared: acquire_call.shared,
+        };
+        let guards = second_try::run(again.into_future(), |guards| guards.loss().is_some()).await;
+        guards.ok_or(error)
     }
 }
 

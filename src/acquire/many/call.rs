@@ -68,7 +68,7 @@ impl AcquireAllCall {
         AcquireCall { call, key, limits }
     }
 
-    /// Returns the error of a single attempt that lost one lease while it waited for the others.
+    /// Returns the error of a call that has lost a lease, and has no time to start over.
     pub(crate) fn too_slow(&self, keys: &[Key]) -> Error {
         let error = Error::TooSlow {
             key: keys[0].clone(),
@@ -189,7 +189,16 @@ impl AcquireAllCall {
         let give_up = |error| self.limits.give_up(1, error);
         let mut last = None;
         loop {
-            let freshened = clock::within(self.limits.answer_by(), self.extend_expiring(guards));
+            // A call that is polled only after its deadline still gets time for the replies.
+            let now = clock::now();
+            let limit = (self.limits.answer_by()).map(|limit| {
+                if limit > now {
+                    limit
+                } else {
+                    now + self.node_timeout()
+                }
+            });
+            let freshened = clock::within(limit, self.extend_expiring(guards));
             let error = match freshened.await {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(error)) => error,
