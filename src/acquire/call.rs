@@ -80,23 +80,29 @@ impl Acquire {
         coop::consume_budget().await;
         let mut metrics = CallMetrics::begin(self.leases.counters());
         let _active = self.leases.active_calls.enter();
-        let locked = if self.is_shared() {
-            Box::pin(self.read(&mut metrics)).await
-        } else {
-            self.write(&mut metrics).await
+        // The block and the box keep the error out of this future, which every waiter has.
+        let failure = {
+            let locked = if self.is_shared() {
+                Box::pin(self.read(&mut metrics)).await
+            } else {
+                self.write(&mut metrics).await
+            };
+            match locked {
+                Ok(guard) => return Ok(guard),
+                Err(error) => Box::pin(self.retry_if_too_slow(metrics.failed(error))),
+            }
         };
-        let error = match locked {
-            Ok(guard) => return Ok(guard),
-            Err(error) => metrics.failed(error),
-        };
-        let is_too_slow = matches!(error, Error::TooSlow { .. });
-        let Some(again) = is_too_slow.then(|| self.second_try()).flatten() else {
-            return Err(error);
-        };
-        let guard = Box::pin(second_try::run(again.into_future(), |guard| {
-            guard.loss().is_some()
-        }));
-        guard.await.ok_or(error)
+        failure.await
+    }
+
+    async fn retry_if_too_slow(&self, error: Error) -> Result<Guard, Error> {
+        if matches!(error, Error::TooSlow { .. })
+            && let Some(again) = self.second_try()
+        {
+            let guard = second_try::run(again.into_future(), |guard| guard.loss().is_some());
+            return guard.await.ok_or(error);
+        }
+        Err(error)
     }
 
     async fn write(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
