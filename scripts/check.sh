@@ -60,6 +60,11 @@ install_cargo_tool cargo-nextest
 TORTURE_MINUTES=0.75 cargo nextest run "${packages[@]}" --all-features \
   --ignore-default-filter --filterset 'not default()' --test-threads 2
 
+say "service"
+# Two rounds: a server dies, and a node is removed.
+TORTURE_PRESET=service TORTURE_SEED=0 TORTURE_MINUTES=0.6 cargo nextest run "${packages[@]}" --all-features \
+  --ignore-default-filter --filterset 'binary(torture) & test(=one_run)'
+
 say "model"
 # Prints a row for each world; scripts/model.sh has the wide ones.
 "${model[@]}" -- --nocapture --skip mutant
