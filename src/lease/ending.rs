@@ -97,6 +97,8 @@ impl Lease {
             turn.record_hold(held);
         }
         match cleanup {
+            // X13: each such release would take the place of a renewal, and cost another lease.
+            Cleanup::Released if loss == Loss::Expired && self.was_shed() => {}
             Cleanup::Released => {
                 // I1: a lost lease must not be reused, because another client may hold the key. A
                 // lease without a turn has no queue to be stored in.
@@ -116,6 +118,16 @@ impl Lease {
             }
         }
         self.pass(turn, now);
+    }
+
+    /// Returns true if the lease has expired while its nodes were busy renewing others.
+    fn was_shed(&self) -> bool {
+        let placement = self.read(|state| {
+            state
+                .has_expired_unrenewed()
+                .then(|| state.base().placement)
+        });
+        placement.is_some_and(|placement| self.context.renewals.is_busy(&placement))
     }
 
     /// Returns true if the lease may become idle, for the next local caller to take over.

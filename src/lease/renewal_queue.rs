@@ -28,6 +28,11 @@ pub(crate) trait Renew: Debug + Send + Sync {
 /// A set of nodes as a bit mask. In a cluster of more than 128 nodes, some sets share a window.
 type ReplicaSet = u128;
 
+fn replica_set(placement: &Placement) -> ReplicaSet {
+    let nodes = placement.nodes().iter();
+    nodes.fold(0, |set, node| set | 1 << (node.get() % 128))
+}
+
 #[derive(Debug)]
 pub(crate) struct RenewalQueue {
     scheduler: Arc<Scheduler>,
@@ -56,15 +61,22 @@ impl RenewalQueue {
         placement: &Placement,
         expiry: Instant,
     ) {
-        let nodes = placement.nodes().iter();
-        let set = nodes.fold(0, |set, node| set | 1 << (node.get() % 128));
-        self.update(set, |window| {
+        self.update(replica_set(placement), |window| {
             window.push(
                 expiry,
                 Arc::as_ptr(lease).addr(),
                 Arc::downgrade(lease) as _,
             )
         });
+    }
+
+    /// Returns true if the nodes of `placement` are busy with renewals.
+    pub(super) fn is_busy(&self, placement: &Placement) -> bool {
+        let state = self.state.lock();
+        state
+            .windows
+            .get(&replica_set(placement))
+            .is_some_and(RenewalWindow::is_busy)
     }
 
     /// Changes a window, and has the scheduler start what fits into it afterward.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 const TTL: Duration = Duration::from_secs(30);
 
-/// The extends or probes that a node answers per TTL.
+/// The extends, releases or probes that a node answers per TTL.
 const CAPACITY: u32 = 1_500;
 
 #[derive(Debug)]
@@ -22,7 +22,10 @@ struct SlowNode {
 
 impl Node for SlowNode {
     fn submit(&self, request: Request, deadline: ringlock::Instant, reply: ReplyTo) {
-        if !matches!(request, Request::Extend { .. } | Request::Status) {
+        if !matches!(
+            request,
+            Request::Extend { .. } | Request::Release { .. } | Request::Status
+        ) {
             return self.node.submit(request, deadline, reply);
         }
         let mut busy_until = self.busy_until.lock().unwrap();

@@ -22,6 +22,8 @@ pub struct RenewalSchedule {
     awaits_view: bool,
     /// Whether a renewal is in flight.
     is_in_flight: bool,
+    /// Whether an extend has failed since the last success. A node may still execute it.
+    pub(super) has_failed: bool,
     /// Whether replies to the acquire attempt may still arrive.
     is_new: bool,
 }
@@ -36,6 +38,7 @@ impl RenewalSchedule {
             at: batched_deadline(now, interval.mul_f64(1.0 - random / 2.0)),
             awaits_view: false,
             is_in_flight: false,
+            has_failed: false,
             is_new: true,
         }
     }
@@ -46,13 +49,13 @@ impl RenewalSchedule {
     pub fn extended(&mut self, now: Instant, interval: Duration, max_ttl: Duration, random: f64) {
         let interval = interval.min(max_ttl / 3);
         self.at = batched_deadline(now, interval - interval.mul_f64(random / 10.0));
-        (self.awaits_view, self.is_in_flight) = (false, false);
+        (self.awaits_view, self.is_in_flight, self.has_failed) = (false, false, false);
     }
 
     /// Records an extend that failed with these answers.
     pub fn failed(&mut self, refusals: &[(NodeIndex, Refusal)]) {
         self.awaits_view |= refusals.iter().any(|(_, refusal)| refusal.is_stale());
-        self.is_in_flight = false;
+        (self.is_in_flight, self.has_failed) = (false, true);
     }
 
     /// Records that every node has had time to reply to the attempt. If some node does not vouch,

@@ -62,6 +62,11 @@ impl<L> RenewalWindow<L> {
         self.in_flight < self.window && !self.backlog.is_empty()
     }
 
+    /// Returns true if at least a whole batch of renewals waits or is in flight.
+    pub fn is_busy(&self) -> bool {
+        self.in_flight + self.backlog.len() >= MIN_WINDOW
+    }
+
     /// Returns true if no renewal waits or is in flight.
     pub fn is_idle(&self) -> bool {
         self.in_flight == 0 && self.backlog.is_empty()

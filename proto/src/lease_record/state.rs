@@ -195,6 +195,12 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         self.fence().is_some() && self.ended.is_none()
     }
 
+    /// Returns true if a lease with keep-alive has expired without a failed extend. Its entries are
+    /// then about to expire too, unless an extend is in flight, which cleans up after itself (B5).
+    pub fn has_expired_unrenewed(&self) -> bool {
+        self.ended == Some(Loss::Expired) && self.renewals.is_some_and(|it| !it.has_failed)
+    }
+
     /// Returns the release time of entries that are being kept after the lease ended.
     pub fn kept_until(&self) -> Option<Instant> {
         self.terms.reserve.as_ref()?.until
