@@ -14,6 +14,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use crate::acquire::retry::Limits;
 use crate::acquire::wait::{Conflict, RetryPacer, unprompted_retry_delay};
 use crate::clock;
@@ -44,7 +46,7 @@ const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a waiter makes no attempt out of turn while the head collects several permits. It
-/// bounds the harm of a head that has died, and whose permits are never all free.
+/// bounds the harm of a head that is paused, and whose permits are never all free.
 const WEIGHTED_HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A call may race the head for this long before its deadline, or for half of a shorter wait.
@@ -64,19 +66,15 @@ pub(super) fn may_have_waiters(view_nodes: &ViewNodes, key: &Key, probe: bool) -
     all.find_map(|queues| queues.may_have_waiters(key, probe)) == Some(true)
 }
 
-/// Returns true if the node reports a queue for the semaphore `key`. Returns false at once if the
-/// node was asked just before.
-pub(super) async fn probe_semaphore(view_nodes: &ViewNodes, key: &Key) -> bool {
+/// Asks whether the semaphore `key` has a queue, unless its node was asked just before.
+pub(super) fn probe_semaphore(view_nodes: &ViewNodes, key: &Key) -> Option<watch::Receiver<bool>> {
     let placement = view_nodes.view.place(key);
     let mut all = placement
         .nodes()
         .iter()
         .filter_map(|&node| view_nodes.handle(node).node.wait_queues());
     let queues = all.find(|queues| queues.may_have_waiters(key, false).is_some());
-    match queues.and_then(|queues| queues.probe_semaphore(key)) {
-        Some(mut answer) => answer.wait_for(|&has_queue| has_queue).await.is_ok(),
-        None => false,
-    }
+    queues?.probe_semaphore(key)
 }
 
 /// The waits of one call between its attempts at one key. Dropping it leaves its place to the next

@@ -102,7 +102,8 @@ async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
         cluster
             .builder()
             .permits(KEY, 3)
-            .node_timeout(TEST_TIMEOUT)
+            .ttl(6 * TEST_TIMEOUT)
+            .node_timeout(3 * TEST_TIMEOUT)
             .connect()
             .await
             .unwrap()
@@ -114,6 +115,11 @@ async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
         "00000000000000012000002003000001",
     );
     let queued = || server.client().zcard::<_, usize>(&queue).unwrap();
+    let mut process = server.client();
+    redis::cmd("SUBSCRIBE")
+        .arg("ringlock!r:q0000000000000001")
+        .exec(&mut process)
+        .unwrap();
     let () = server.client().zadd(&queue, head, 1).unwrap();
     let _spare = first.acquire().await.unwrap();
     assert_eq!(queued(), 1, "the head keeps its place");
@@ -121,4 +127,13 @@ async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
     let waiter = tokio::spawn(second.acquire().into_future());
     eventually(TEST_TIMEOUT, "the newcomer queues", || queued() == 2).await;
     assert!(!waiter.is_finished());
+    // Once the head has died, the next refresh removes it.
+    drop(process);
+    drop(
+        tokio::time::timeout(2 * TEST_TIMEOUT, waiter)
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap(),
+    );
 }

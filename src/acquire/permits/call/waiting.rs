@@ -19,6 +19,9 @@ const MAX_WATCHED_PERMITS: u16 = 64;
 /// How often the first waiter of a larger semaphore tries for the permits that it does not watch.
 const UNWATCHED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The round trips that a new connection needs, with TLS and a login.
+const CONNECT_ROUND_TRIPS: u32 = 6;
+
 impl AcquirePermitCall {
     /// Makes the call's first attempt. Returns `None` if other callers were waiting first.
     pub(super) async fn attempt_unless_queued(
@@ -34,12 +37,21 @@ impl AcquirePermitCall {
             return Ok(None);
         }
         // Asking beside the attempt adds no round trip. If there is a queue, the permits go back.
-        let limit = view_nodes.deadline(self.limits.ttl, clock::now(), self.limits.deadline);
-        let probe = async { may_wait && fifo::probe_semaphore(&view_nodes, queue).await };
-        let (attempted, has_queue) =
-            tokio::join!(self.attempt(&[]), clock::within(Some(limit), probe));
-        let is_in_time = !self.call_for(queue).is_last(1);
-        Ok(Some(attempted?).filter(|_| !(has_queue == Some(true) && is_in_time)))
+        let probe = may_wait.then(|| fifo::probe_semaphore(&view_nodes, queue));
+        let attempted = self.attempt(&[]).await?;
+        let Some(mut probe) = probe.flatten() else {
+            return Ok(Some(attempted));
+        };
+        let (call, rtt) = (
+            self.call_for(queue),
+            clock::now().saturating_since(self.limits.started),
+        );
+        // The probe may need a new connection, but its node may also be the one replica that hangs.
+        let patience =
+            (call.node_timeout() / 10 + CONNECT_ROUND_TRIPS * rtt).min(call.node_timeout());
+        let answer = clock::within(Some(clock::now() + patience), probe.wait_for(|&it| it));
+        let has_queue = matches!(answer.await, Some(Ok(_)));
+        Ok((!has_queue || call.is_last(1)).then_some(attempted))
     }
 
     /// Waits behind the processes that are queued for the semaphore, if there are any (U8).

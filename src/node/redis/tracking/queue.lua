@@ -2,7 +2,7 @@
 -- KEYS: the queue, the waiter hint
 -- ARGV: 'remove', waiter, channel prefix, lock key
 --       'join' or 'follow', waiter, earlier ticket or '', the queue's TTL, the hint's TTL
---       A caller of permits appends the prefix of the permits' names.
+--       A caller of permits appends the channel prefix, the key, and the prefix of the permits' names.
 -- 'follow' joins only a queue that has waiters. Both return {ticket, waiters ahead, head}, or {}
 -- if the queue is not in use.
 local queue, waiter = KEYS[1], ARGV[2]
@@ -26,16 +26,21 @@ local function admitted()
   return first, free
 end
 
-if ARGV[1] == 'remove' then
-  if ahead then redis.call('ZREM', queue, waiter) end
+-- Wakes the first waiter whose process is connected, and removes those before it.
+local function wake_head(channels, key)
   -- The bound keeps the script short. Waiters evict any further dead heads.
-  for _ = 1, ahead == 0 and 4096 or 0 do
+  for _ = 1, 4096 do
     local head = redis.call('ZRANGE', queue, 0, 0)[1]
     if not head then break end
     local are_readers = waiter:sub(17, 17) == '1' and head:sub(17, 17) == '1'
-    if redis.call('PUBLISH', ARGV[3] .. head:sub(1, 16), head .. ARGV[4]) > 0 and not are_readers then break end
+    if redis.call('PUBLISH', channels .. head:sub(1, 16), head .. key) > 0 and not are_readers then break end
     redis.call('ZREM', queue, head)
   end
+end
+
+if ARGV[1] == 'remove' then
+  if ahead then redis.call('ZREM', queue, waiter) end
+  if ahead == 0 then wake_head(ARGV[3], ARGV[4]) end
   if ahead and wants_permits then
     local first = admitted()
     for n = 2, #first do redis.call('PUBLISH', ARGV[3] .. first[n]:sub(1, 16), first[n] .. ARGV[4]) end
@@ -45,6 +50,11 @@ end
 
 -- U6: the queue would starve a waiter that cannot join it.
 if redis.call('GET', KEYS[2]) == '1' then return {} end
+-- U8: nobody would evict a dead head as long as too few permits are free for it.
+if wants_permits and ahead ~= 0 and weight(redis.call('ZRANGE', queue, 0, 0)[1] or '') > 1 then
+  wake_head(ARGV[6], ARGV[7])
+  ahead = redis.call('ZRANK', queue, waiter)
+end
 local ticket = tonumber(ARGV[3])
 if not ahead then
   local last = redis.call('ZRANGE', queue, -1, -1, 'WITHSCORES')[2]

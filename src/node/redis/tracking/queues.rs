@@ -226,7 +226,9 @@ impl Queues {
                 .permits
                 .and(key.as_bytes().strip_suffix(b"*"));
             let permits = semaphore.map(|name| [&self.permit_prefix, name].concat());
-            words.extend(permits.as_deref());
+            if let Some(permits) = &permits {
+                words.extend([self.channel_prefix.as_bytes(), key.as_bytes(), permits]);
+            }
             command(out, &words);
         };
         match request {
