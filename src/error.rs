@@ -149,7 +149,7 @@ pub enum Error {
     #[error(fmt = gave_up)]
     TimedOut {
         /// The number of attempts. Zero if the call spent the whole time queued behind other
-        /// callers in this process.
+        /// callers.
         attempts: u32,
         /// Total time spent.
         waited: Duration,
@@ -379,18 +379,17 @@ fn gave_up(
     last: &Error,
     f: &mut fmt::Formatter<'_>,
 ) -> fmt::Result {
-    write!(f, "gave up after {}", AttemptSummary(*attempts, *waited))?;
-    if let Error::Contended {
-        holder: Some(holder),
-        ..
+    let ahead = match last {
+        Error::Contended { holder, .. } | Error::Exhausted { holder, .. } => {
+            holder.as_ref().map_or(0, Holder::waiters_ahead)
+        }
+        _ => 0,
+    };
+    match (*attempts, ahead) {
+        (0, 1..) => write!(f, "gave up after {:?}", whole_millis(*waited))?,
+        _ => write!(f, "gave up after {}", AttemptSummary(*attempts, *waited))?,
     }
-    | Error::Exhausted {
-        holder: Some(holder),
-        ..
-    } = last
-    {
-        write!(f, "{}", QueuePlace(holder.waiters_ahead()))?;
-    }
+    write!(f, "{}", QueuePlace(ahead))?;
     append_source(f, last)
 }
 

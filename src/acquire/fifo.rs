@@ -45,9 +45,9 @@ const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// whose head would always be faster.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a waiter makes no attempt out of turn while the head collects several permits. It
-/// bounds the harm of a head that is paused, and whose permits are never all free.
-const WEIGHTED_HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a waiter makes no attempt out of turn while the head collects several permits: nearly
+/// the default wait. It bounds the harm of a head whose permits are never all free.
+const WEIGHTED_HEAD_TIMEOUT: Duration = Duration::from_secs(14);
 
 /// A call may race the head for this long before its deadline, or for half of a shorter wait.
 const MAX_RACE_TIME: Duration = Duration::from_secs(1);
@@ -159,9 +159,11 @@ impl<'a> Waiter<'a> {
     /// Adds the waiter's position to the error with which its call gives up.
     pub(super) fn explain(&self, mut error: Error) -> Error {
         if let Error::Contended { holder, .. } | Error::Exhausted { holder, .. } = &mut error
-            && let Some((holder, position)) = holder.as_mut().zip(self.position)
+            && let Some(position) = self.position
         {
-            holder.set_waiters_ahead(position.ahead);
+            holder
+                .get_or_insert_default()
+                .set_waiters_ahead(position.ahead);
         }
         error
     }
@@ -240,19 +242,20 @@ impl<'a> Waiter<'a> {
         if view_nodes.newest().is_some() || self.life.check().is_err() {
             return;
         }
-        let now = clock::now();
-        let last_attempt = Some(self.last_attempt_at(view_nodes)).filter(|&at| now < at);
-        let limits = [last_attempt, self.limits.deadline].into_iter().flatten();
-        let limit = limits.fold(now + WEIGHTED_HEAD_TIMEOUT, Instant::min);
+        let (last_attempt, deadline) = (
+            self.last_attempt_at(view_nodes),
+            self.limits.deadline.unwrap_or(Instant::MAX),
+        );
+        let limit = deadline.min(clock::now() + WEIGHTED_HEAD_TIMEOUT);
         let turn = async {
             loop {
-                let due = limit.min(clock::now() + unprompted_retry_delay());
-                let is_over = clock::within(Some(due), self.reach_head(view_nodes))
-                    .await
-                    .is_some();
-                // U8: a periodic attempt would take one of the permits that the head is collecting.
-                let head = self.position.map(|it| WaiterProfile::from_id(it.head));
-                if is_over || due == limit || head.is_none_or(|head| head.weight() == 1) {
+                let now = clock::now();
+                let mut due = limit.min(now + unprompted_retry_delay());
+                if now < last_attempt {
+                    due = due.min(last_attempt);
+                }
+                let reached = clock::within(Some(due), self.reach_head(view_nodes)).await;
+                if reached.is_some() || due == limit || !self.is_behind_weighted_head() {
                     return;
                 }
                 self.entry.iter().for_each(QueueEntry::refresh);
@@ -265,6 +268,12 @@ impl<'a> Waiter<'a> {
         }
     }
 
+    /// Returns true if an attempt out of turn would take a permit that the head is collecting (U8).
+    pub(super) fn is_behind_weighted_head(&self) -> bool {
+        self.position
+            .is_some_and(|it| WaiterProfile::from_id(it.head).weight() > 1)
+    }
+
     /// Waits until no waiter is known to be ahead, and evicts stalled heads meanwhile (U4).
     async fn reach_head(&mut self, view_nodes: &ViewNodes) {
         // A node that stops answering must not keep the waiter from a free key.
@@ -275,8 +284,9 @@ impl<'a> Waiter<'a> {
             self.answer(view_nodes, Join::Always),
         )
         .await
-            && let Some(entry) = &mut self.entry
         {
+            let may_race = self.has_advanced && !self.is_behind_weighted_head();
+            let Some(entry) = &mut self.entry else { return };
             let race = async {
                 clock::sleep_until(races_from).await;
                 let conflict = assumed_conflict(view_nodes, self.key, own);
@@ -285,7 +295,7 @@ impl<'a> Waiter<'a> {
             tokio::select! {
                 biased;
                 _ = entry.changed_from(status) => continue,
-                Some(WatchEvent::Changed) = race, if self.has_advanced => {
+                Some(WatchEvent::Changed) = race, if may_race => {
                     (self.is_racing, self.has_advanced) = (true, false);
                     return;
                 }

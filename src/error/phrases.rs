@@ -10,8 +10,11 @@ pub(super) struct HolderName<'a>(pub(super) Option<&'a Holder>);
 impl fmt::Display for HolderName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(holder) => holder.fmt(f),
-            None => f.write_str("another holder"),
+            // A call that never left the wait queue knows its position, but no holder.
+            Some(holder) if holder.waiters_ahead() == 0 || *holder != Holder::default() => {
+                holder.fmt(f)
+            }
+            _ => f.write_str("another holder"),
         }
     }
 }

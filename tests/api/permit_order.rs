@@ -137,3 +137,27 @@ async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
             .unwrap(),
     );
 }
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_short_wait_does_not_overtake_a_call_for_all_permits() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let permits = connect(&cluster).await.permits(KEY);
+    let held = permits.acquire().await.unwrap();
+    let all = tokio::spawn(
+        connect(&cluster)
+            .await
+            .permits(KEY)
+            .acquire()
+            .weight(3)
+            .into_future(),
+    );
+    sleep(HOLD).await;
+    let error = permits.acquire().wait(ms(500)).await.unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "gave up after 500ms, in the wait queue behind 1 other process"
+    );
+    drop(held);
+    drop(all.await.unwrap().unwrap());
+}

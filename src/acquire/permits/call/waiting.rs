@@ -76,20 +76,24 @@ impl AcquirePermitCall {
         let mut waiter = self.call_for(queue).waiter(turn, streak.rtt());
         self.watch_permits(&mut waiter, permits);
         let _waiting = leases.counters().waiting.enter();
+        let exhausted = Error::Exhausted {
+            key: self.semaphore.clone(),
+            permits,
+            holder: None,
+            remaining: None,
+        };
         let wait = async {
             if waiter.follow(&view_nodes).await {
                 if let Some(ticket) = turn {
-                    ticket.failed(&Error::Exhausted {
-                        key: self.semaphore.clone(),
-                        permits,
-                        holder: None,
-                        remaining: None,
-                    });
+                    ticket.failed(&exhausted);
                 }
                 waiter.wait_for_turn(&view_nodes).await;
             }
         };
         leases.suspended(wait).await?;
+        if waiter.is_behind_weighted_head() && self.call_for(queue).is_last(0) {
+            return Err(self.limits.give_up(0, waiter.explain(exhausted)));
+        }
         Ok(Some(waiter))
     }
 
