@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 pub(crate) use self::authority::{Endpoint, Login};
 use self::authority::{decoded, endpoint, login, split_login};
 pub(crate) use self::query::ignored_fields;
-use self::query::{Fields, check_protocol, is_word};
+use self::query::{Fields, asks_for_tls, check_protocol, is_word};
 
 /// The default port of a server.
 const PORT: u16 = 6379;
@@ -92,12 +92,17 @@ impl NodeUrl {
             _ => (scheme, Kind::Server),
         };
         let is_tls = match base {
-            "redis" | "valkey" => Some(false),
-            "rediss" | "valkeys" if cfg!(feature = "tls-no-provider") => Some(true),
-            "rediss" | "valkeys" => return Err("needs the feature `tls`".into()),
+            "redis" | "valkey" => Some(asks_for_tls(rest)),
+            "rediss" | "valkeys" => Some(true),
             "unix" | "redis+unix" | "valkey+unix" if kind == Kind::Server => None,
             _ => return Err(unknown_scheme(scheme)),
         };
+        if is_tls == Some(true) && !cfg!(feature = "tls-no-provider") {
+            return Err("needs the feature `tls`".into());
+        }
+        if is_tls.is_none() && asks_for_tls(rest) {
+            return Err("asks for TLS on a Unix socket: remove that parameter".into());
+        }
         if rest.ends_with("#insecure") {
             return Err("has #insecure, but ringlock always verifies certificates: set tls.ca to the server's CA certificate".into());
         }
@@ -566,6 +571,27 @@ mod tests {
         let blank = at_sentinels("sentinel_user=you&sentinel_password=");
         assert!(blank == login(Some("you"), ""));
         assert!(at_sentinels("sentinel_password=pw") == login(None, "pw"));
+    }
+
+    #[test]
+    fn a_parameter_that_asks_for_tls_is_the_same_as_the_tls_scheme() {
+        for rest in ["://h:1?", "+sentinel://h/main?", "+cluster://h?tag=a&"] {
+            let url = |scheme: &str, field: &str| NodeUrl::parse(&format!("{scheme}{rest}{field}"));
+            for field in [
+                "ssl=true",
+                "SSL=True",
+                "tls=1",
+                "tls",
+                "use_ssl=yes",
+                "sslmode=require",
+            ] {
+                assert_eq!(url("redis", field), url("rediss", ""), "{field}");
+            }
+            for scheme in ["redis", "rediss"] {
+                assert_eq!(url(scheme, "ssl=False"), url(scheme, ""));
+            }
+        }
+        assert!(NodeUrl::parse("unix:///s?ssl=true").is_err());
     }
 
     #[test]

@@ -9,13 +9,41 @@ fn is_ignorable(name: &str) -> bool {
     !chooses && !logins.any(|login| name.contains(login))
 }
 
+/// Returns true for the names by which other clients switch TLS on, such as `ssl` and `useTLS`.
+fn is_tls_switch(name: &str) -> bool {
+    let name = name
+        .replace(['_', '-', '.'], "")
+        .to_ascii_lowercase()
+        .replace("ssl", "tls");
+    [
+        "tls",
+        "usetls",
+        "enabletls",
+        "tlsenabled",
+        "tlsmode",
+        "secure",
+    ]
+    .contains(&&*name)
+}
+
+/// Returns true if a query parameter of `url` asks for TLS. No parameter switches TLS off.
+pub(super) fn asks_for_tls(url: &str) -> bool {
+    let (_, query) = url.split_once('?').unwrap_or_default();
+    query.split('&').any(|field| {
+        let (name, value) = field.split_once('=').unwrap_or((field, "true"));
+        // Any other value counts as a request, because a wrong guess must not expose the password.
+        let mut off = ["", "0", "false", "no", "off", "none", "disable", "disabled"].iter();
+        is_tls_switch(name) && !off.any(|off| value.eq_ignore_ascii_case(off))
+    })
+}
+
 /// Returns the names of the query parameters that ringlock ignores in a valid URL.
 pub(crate) fn ignored_fields(url: &str) -> Vec<&str> {
     let (_, query) = url.split_once('?').unwrap_or_default();
     let names = query.split('&').filter_map(|field| field.split_once('='));
     let names = names.map(|(name, _)| name);
     names
-        .filter(|name| is_word(name) && is_ignorable(name))
+        .filter(|name| is_word(name) && is_ignorable(name) && !is_tls_switch(name))
         .collect()
 }
 
