@@ -15,7 +15,7 @@
 # Cluster whose servers fail over and whose slots migrate; it judges as it goes). The
 # history of the others is kept in target/torture/SEED-PRESET/. Needs redis-server and cc.
 #
-# The preset `service` runs imperfect applications on a healthy cluster, in rounds of about 25 s
+# The preset `service` runs imperfect applications on a healthy cluster, in rounds of about 20 s
 # with at most one event each. It checks that no lease is lost, free keys are granted, no waiter
 # starves, and nothing leaks. It keeps no history.
 #

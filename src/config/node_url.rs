@@ -6,14 +6,16 @@
 
 mod authority;
 mod query;
+mod socket;
 
-use std::fmt::{self, Write};
-use std::path::{Path, PathBuf};
+use std::fmt;
+use std::path::PathBuf;
 
 pub(crate) use self::authority::{Endpoint, Login};
 use self::authority::{decoded, endpoint, login, split_login};
 pub(crate) use self::query::ignored_fields;
 use self::query::{Fields, asks_for_tls, check_protocol, is_word};
+use self::socket::{printed, socket_path};
 
 /// The default port of a server.
 const PORT: u16 = 6379;
@@ -425,54 +427,6 @@ fn database(text: &str) -> Result<u64, String> {
             .parse()
             .map_err(|_| format!("has a database that is not a number: {HELP}")),
     }
-}
-
-/// Decodes the path of a `unix://` URL.
-#[cfg(unix)]
-fn socket_path(encoded: &str) -> Result<PathBuf, String> {
-    use std::os::unix::ffi::OsStringExt;
-
-    let bytes: Vec<u8> = percent_encoding::percent_decode_str(encoded).collect();
-    if !encoded.starts_with('/') || bytes.contains(&0) {
-        return Err(format!("has no absolute path: {HELP}"));
-    }
-    Ok(std::ffi::OsString::from_vec(bytes).into())
-}
-
-#[cfg(windows)]
-fn socket_path(_: &str) -> Result<PathBuf, String> {
-    Err(
-        "names a Unix socket, which ringlock does not support on Windows: use redis://host:port"
-            .into(),
-    )
-}
-
-/// Formats a socket path for a URL, percent-encoding only the bytes that would be misread.
-fn printed(path: &Path) -> String {
-    let mut text = String::new();
-    let encode = |text: &mut String, bytes: &[u8]| {
-        for byte in bytes {
-            let _ = write!(text, "%{byte:02X}");
-        }
-    };
-    let bytes = path.as_os_str().as_encoded_bytes();
-    let ends_blank = bytes.last() == Some(&b' ');
-    let bytes = bytes.strip_suffix(b" ").unwrap_or(bytes);
-    for chunk in bytes.utf8_chunks() {
-        for char in chunk.valid().chars() {
-            // `${` would name an environment variable.
-            if char.is_control() || matches!(char, '%' | '?' | '#' | '{') {
-                encode(&mut text, char.encode_utf8(&mut [0; 4]).as_bytes());
-            } else {
-                text.push(char);
-            }
-        }
-        encode(&mut text, chunk.invalid());
-    }
-    if ends_blank {
-        encode(&mut text, b" ");
-    }
-    text
 }
 
 #[cfg(test)]

@@ -24,12 +24,12 @@
 use smallvec::{SmallVec, smallvec};
 
 use crate::lease::{COUNTER_LIMIT, Fence, FenceBlock};
-use crate::node::message::{Answer, NodeErrorKind, Reply, Request};
-use crate::operation::acquire_terms::is_lease_lost;
+use crate::node::message::{Answer, Reply, Request};
 pub use crate::operation::acquire_terms::{
     AcquireParams, Denied, DenyReason, Grant, created_no_entry,
 };
-use crate::operation::known::Known;
+use crate::operation::acquire_terms::{is_lease_lost, was_withdrawn};
+use crate::operation::known::{Known, vouches};
 use crate::operation::machine::{Effects, Event, Machine, Refusal, Step};
 use crate::operation::write_back::WriteBack;
 use crate::quorum::{Placement, Voter, VoterSet};
@@ -136,11 +136,7 @@ impl Attempt {
                     self.counters[voter.get()] = counter;
                 }
                 // C8: the failed attempt's own release has withdrawn the request. That is no outage.
-                Err(error)
-                    if self.has_failed
-                        && error.is_unsent()
-                        && error.kind() == NodeErrorKind::Timeout =>
-                {
+                Err(error) if self.has_failed && was_withdrawn(&error) => {
                     self.asked = self.asked.without(voter);
                 }
                 other => self.record_refusal(from, voter, other),
@@ -432,21 +428,6 @@ impl Attempt {
             ..Effects::default()
         }
     }
-}
-
-/// Returns true if a node that granted `counter` vouches for a lease whose fence has the counter
-/// value `fence` (G8).
-///
-/// A delayed ACQUIRE can execute after another client has held the key: an operator deletes this
-/// lease's other entries, the other client acquires and releases the key through this node, and
-/// then the request arrives. That client's fence is higher than `fence`, because its majority
-/// intersects this lease's, and this node's counter has reached that higher value. So
-/// `counter <= fence` proves that there was no holder in between.
-///
-/// Other keys can raise the counter too. Such a node vouches only after an extend has found its
-/// entry (X2).
-fn vouches(counter: u64, fence: u64) -> bool {
-    counter <= fence
 }
 
 impl Machine for Attempt {

@@ -5,7 +5,9 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::lease::{FenceBlock, Key, Token, Ttl};
-use crate::node::message::{Answer, IfMissing, Reply, Request, Swap, ViewId};
+use crate::node::message::{
+    Answer, IfMissing, NodeError, NodeErrorKind, Reply, Request, Swap, ViewId,
+};
 use crate::operation::known::Known;
 use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, Voter, VoterSet};
@@ -186,4 +188,9 @@ pub fn created_no_entry(answer: &Answer) -> bool {
         Ok(reply) => matches!(reply, Reply::Busy(_)),
         Err(error) => error.is_unsent(),
     }
+}
+
+/// Returns true if a request was taken out of its node's queue without being sent.
+pub(super) fn was_withdrawn(error: &NodeError) -> bool {
+    error.is_unsent() && error.kind() == NodeErrorKind::Timeout
 }

@@ -13,6 +13,21 @@
 
 use crate::quorum::VoterSet;
 
+/// Returns true if a node that granted `counter` vouches for a lease whose fence has the counter
+/// value `fence` (G8).
+///
+/// A delayed ACQUIRE can execute after another client has held the key: an operator deletes this
+/// lease's other entries, the other client acquires and releases the key through this node, and
+/// then the request arrives. That client's fence is higher than `fence`, because its majority
+/// intersects this lease's, and this node's counter has reached that higher value. So
+/// `counter <= fence` proves that there was no holder in between.
+///
+/// Other keys can raise the counter too. Such a node vouches only after an extend has found its
+/// entry (X2).
+pub(super) fn vouches(counter: u64, fence: u64) -> bool {
+    counter <= fence
+}
+
 /// The known state of a lease's entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Known {
