@@ -25,6 +25,7 @@ use std::time::Duration;
 pub use crate::acquire::acquiring::Acquiring;
 use crate::acquire::limiter::AttemptLimiter;
 use crate::acquire::retry::{Limits, RetryPolicy};
+use crate::clock;
 use crate::config::MIN_HOLD;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
@@ -109,6 +110,8 @@ struct RareSettings {
     grace: Duration,
     /// When the wait started, if that was before this key's turn.
     started: Option<Instant>,
+    /// How long after the start of its `acquire_many` this key's turn came.
+    start_delay: Duration,
     /// Set for the keys of `acquire_many`.
     attempt_limiter: Option<Arc<AttemptLimiter>>,
     is_shared: bool,
@@ -127,6 +130,7 @@ impl RareSettings {
         at_least: Duration::ZERO,
         grace: Duration::ZERO,
         started: None,
+        start_delay: Duration::ZERO,
         attempt_limiter: None,
         is_shared: false,
         is_second_try: false,
@@ -226,6 +230,7 @@ impl Acquire {
         one.key = Ok(key);
         let rare = one.rare_mut();
         rare.started = self.retry.wait.map(|_| started);
+        rare.start_delay = clock::now().saturating_since(started);
         rare.attempt_limiter = Some(Arc::clone(pace));
         one
     }

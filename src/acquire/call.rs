@@ -387,7 +387,15 @@ impl AcquireCall<'_> {
     /// deadline: behind many other keys, or because the consumer is slow.
     fn with_full_attempt(&self, limit: Instant, now: Instant) -> Instant {
         match &self.call.rare().attempt_limiter {
-            Some(pace) if !pace.is_silent() => limit.max(now + self.node_timeout()),
+            Some(pace) if !pace.is_silent() => {
+                // A key that is on time keeps its deadline.
+                let delay = self
+                    .call
+                    .rare()
+                    .start_delay
+                    .max(now.saturating_since(limit));
+                limit.max(now + delay.min(self.node_timeout()))
+            }
             _ => limit,
         }
     }

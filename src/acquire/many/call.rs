@@ -191,13 +191,8 @@ impl AcquireAllCall {
         loop {
             // A call that is polled only after its deadline still gets time for the replies.
             let now = clock::now();
-            let limit = (self.limits.answer_by()).map(|limit| {
-                if limit > now {
-                    limit
-                } else {
-                    now + self.node_timeout()
-                }
-            });
+            let limit = (self.limits.answer_by())
+                .map(|limit| limit.max(now + now.saturating_since(limit).min(self.node_timeout())));
             let freshened = clock::within(limit, self.extend_expiring(guards));
             let error = match freshened.await {
                 Some(Ok(())) => return Ok(()),

@@ -49,7 +49,9 @@ impl AcquirePermitCall {
         // The probe may need a new connection, but its node may also be the one replica that hangs.
         let patience =
             (call.node_timeout() / 10 + CONNECT_ROUND_TRIPS * rtt).min(call.node_timeout());
-        let answer = clock::within(Some(clock::now() + patience), probe.wait_for(|&it| it));
+        let limit = clock::now() + patience;
+        let limit = self.limits.deadline.map_or(limit, |end| end.min(limit));
+        let answer = clock::within(Some(limit), probe.wait_for(|&it| it));
         let has_queue = matches!(answer.await, Some(Ok(_)));
         Ok((!has_queue || call.is_last(1)).then_some(attempted))
     }
