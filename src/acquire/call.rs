@@ -383,30 +383,6 @@ impl AcquireCall<'_> {
         self.with_full_attempt(self.limits.deadline.unwrap_or_else(brief), clock::now())
     }
 
-    /// Postpones `limit` for a key of `acquire_many`, which may reach the nodes only after the call's
-    /// deadline: behind many other keys, or because the consumer is slow.
-    fn with_full_attempt(&self, limit: Instant, now: Instant) -> Instant {
-        match &self.call.rare().attempt_limiter {
-            Some(pace) if !pace.is_silent() => {
-                // A key that is on time keeps its deadline.
-                let delay = self
-                    .call
-                    .rare()
-                    .start_delay
-                    .max(now.saturating_since(limit));
-                limit.max(now + delay.min(self.node_timeout()))
-            }
-            _ => limit,
-        }
-    }
-
-    /// Returns true if a key of `acquire_many` was not polled from `began` until long after the
-    /// deadline. Its holder may have released it in time.
-    fn has_overslept(&self, began: Instant) -> bool {
-        let is_missed = |end| began < end && clock::now() > end + self.node_timeout();
-        self.call.rare().attempt_limiter.is_some() && self.limits.deadline.is_some_and(is_missed)
-    }
-
     pub(super) fn node_timeout(&self) -> Duration {
         self.call.leases.nodes().node_timeout(self.limits.ttl)
     }

@@ -1,8 +1,13 @@
-//! Limits the concurrent attempts that a call for many keys sends to one node.
+//! Limits the concurrent attempts that a call for many keys sends to one node, and gives the keys
+//! whose turn comes late enough time for theirs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Semaphore;
+
+use crate::acquire::call::AcquireCall;
+use crate::clock;
+use crate::proto::time::Instant;
 
 /// The maximum number of attempts in flight per owner node. The limit is per node so that an
 /// unresponsive node does not delay the others.
@@ -33,5 +38,31 @@ impl AttemptLimiter {
     /// call's deadline, or each window of them would add a timeout.
     pub(super) fn is_silent(&self) -> bool {
         self.is_silent.load(Ordering::Relaxed)
+    }
+}
+
+impl AcquireCall<'_> {
+    /// Postpones `limit` for a key of `acquire_many`, which may reach the nodes only after the call's
+    /// deadline: behind many other keys, or because the consumer is slow.
+    pub(super) fn with_full_attempt(&self, limit: Instant, now: Instant) -> Instant {
+        match &self.call.rare().attempt_limiter {
+            Some(pace) if !pace.is_silent() => {
+                // A key that is on time keeps its deadline.
+                let delay = self
+                    .call
+                    .rare()
+                    .start_delay
+                    .max(now.saturating_since(limit));
+                limit.max(now + delay.min(self.node_timeout()))
+            }
+            _ => limit,
+        }
+    }
+
+    /// Returns true if a key of `acquire_many` was not polled from `began` until long after the
+    /// deadline. Its holder may have released it in time.
+    pub(super) fn has_overslept(&self, began: Instant) -> bool {
+        let is_missed = |end| began < end && clock::now() > end + self.node_timeout();
+        self.call.rare().attempt_limiter.is_some() && self.limits.deadline.is_some_and(is_missed)
     }
 }
