@@ -236,6 +236,9 @@ impl Acquire {
     }
 
     /// Sets how long the lease lasts unless it is extended. Defaults to `router.ttl`.
+    ///
+    /// The limit is the cluster's `max_ttl`, by default 30 s. Longer work needs no longer TTL, because
+    /// [`scope`](Self::scope) and [`keep_alive`](Self::keep_alive) renew the lease.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self

@@ -21,6 +21,7 @@ pub(crate) mod credentials;
 mod duration;
 pub(crate) mod environment;
 mod file;
+mod key_prefix;
 mod node;
 #[cfg(feature = "redis")]
 pub(crate) mod node_url;
@@ -32,6 +33,7 @@ mod shown_url;
 pub(crate) mod source_text;
 pub(crate) mod text_file;
 pub(crate) mod topology_diff;
+pub(crate) mod url_settings;
 
 pub use self::addresses::IntoConfig;
 pub use self::duration::parse_duration;
@@ -42,6 +44,7 @@ pub use self::password::Password;
 pub use self::retain::RetainConfig;
 use self::retain::RetainRules;
 use self::source_text::append_source;
+use self::url_settings::UrlSettings;
 #[doc(inline)]
 pub use crate::proto::membership::data_loss::OnDataLoss;
 
@@ -96,6 +99,9 @@ pub struct Config {
     /// Whether `nodes` are only seed addresses, and any topology of their cluster is accepted.
     #[serde(skip)]
     pub(crate) only_seeds: bool,
+    /// The settings in the URLs, if the configuration is a list of URLs.
+    #[serde(skip)]
+    pub(crate) url_settings: Option<UrlSettings>,
     /// Set by [`for_force`](Self::for_force) to the configured `on_data_loss`, which the force
     /// applies even if the router is then made to accept either setting.
     #[serde(skip)]
@@ -163,8 +169,9 @@ pub struct RouterConfig {
     /// The prefix added to each lock's Redis key. Use `""` to share locks with other Redlock
     /// clients.
     ///
-    /// A cluster keeps the prefix that it was created with. A router with the default prefix adopts
-    /// the cluster's, and a router with any other prefix keeps its own.
+    /// A cluster keeps the prefix that it was created with. A router adopts the cluster's if its own
+    /// is the default or comes from a URL. See the guide's chapter on
+    /// [migration](crate::guide::migration).
     pub key_prefix: String,
     /// The prefix of the Redis keys that hold ringlock's internal state, followed by `!`. Clusters
     /// that share servers need different namespaces.
@@ -315,7 +322,7 @@ pub struct TlsConfig {
 
 /// An invalid or unreadable configuration. As with [`Error`](crate::Error), `{:#}` prints the
 /// source on the same line.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -362,6 +369,13 @@ pub enum ConfigError {
         /// The problem, and what to write instead.
         problem: String,
     },
+}
+
+/// Prints the message and its source, because a `main` that returns an error shows this form.
+impl fmt::Debug for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self:#}")
+    }
 }
 
 fn unread(path: &Path, error: &Arc<std::io::Error>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -435,6 +449,11 @@ impl Config {
     /// # Errors
     /// Returns a [`ConfigError`] for the first problem found.
     pub fn check(&self) -> Result<(), ConfigError> {
+        self.checked_view().map(drop)
+    }
+
+    /// Validates the configuration, and returns a view of its nodes that no server serves.
+    pub(crate) fn checked_view(&self) -> Result<View, ConfigError> {
         let RouterConfig {
             ttl,
             max_ttl,
@@ -495,18 +514,22 @@ impl Config {
                 remedy: "must not begin with the namespace followed by !: those keys are ringlock's metadata",
             });
         }
-        // Build a throwaway view to reuse its validation. Labels are left untrimmed, so that a
-        // cluster that was created with such labels keeps working.
+        // Labels are left untrimmed, so that a cluster that was created with such labels keeps working.
         let mut topology = self.topology(|_| String::new());
         for node in &mut topology.nodes {
             if let Some(written) = self.named(&node.name) {
                 (node.zone, node.host) = (written.zone.clone(), written.host.clone());
             }
         }
+        // An existing cluster overrides the replicas in a URL. They are checked before one is created.
+        if self.url_settings.as_ref().and_then(UrlSettings::replicas) == Some(topology.replicas)
+            && topology.replicas > self.nodes.len()
+        {
+            topology.replicas = 1;
+        }
         let nonce = |node: &Node| (node.name.clone(), "trial".into());
         let nonces = topology.nodes.iter().map(nonce).collect();
-        View::stable(1, topology, &nonces)?;
-        Ok(())
+        Ok(View::stable(1, topology, &nonces)?)
     }
 }
 

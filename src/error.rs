@@ -39,7 +39,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// all.
 ///
 /// An outage is never reported as [`Contended`](Self::Contended), nor as success.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// Another client holds the key. A call that waits returns this inside
@@ -312,6 +312,13 @@ pub enum Error {
         "the router belongs to the process that this one was forked from: create one after the fork"
     )]
     Forked,
+}
+
+/// Prints the message and its source, because a `main` that returns an error shows this form.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self:#}")
+    }
 }
 
 /// An attempt records no cause for a silent node outside the key's replicas.

@@ -76,6 +76,7 @@ settings! {
     [] AcquireAll.call, like AcquireAll {
         ttl(ttl: Duration);
         wait(wait: Duration);
+        attempts(attempts: u32);
         retry_delay(delay: Duration);
         keep_alive();
         keep_alive_every(interval: Duration);

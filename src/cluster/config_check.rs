@@ -4,9 +4,10 @@ use crate::cluster::nodes::NodeHandle;
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::config::{Init, OnMismatch, RouterConfig};
+use crate::config::{Config, Init, OnMismatch, RouterConfig};
 use crate::error::Error;
 use crate::proto::membership::bootstrap::diverges;
+use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::shortfall::Shortfall;
 use crate::proto::membership::topology::{Node, Topology};
@@ -26,7 +27,7 @@ fn differing_prefixes<'a>(
     prefixes.filter(|(served, own)| served != own)
 }
 
-/// Makes a router with the default key prefix use that of `view` (C12), whatever it has adopted
+/// Makes a router that adopts the key prefix use that of `view` (C12), whatever it has adopted
 /// before. Returns true if the router's nodes were replaced for that.
 ///
 /// # Errors
@@ -37,16 +38,16 @@ pub(crate) fn adopt_key_prefix(
     registry: &NodeRegistry,
 ) -> Result<bool, Error> {
     let (default, current) = (RouterConfig::default().key_prefix, registry.key_prefix());
-    let is_configured = current != default && !options.has_adopted_prefix;
-    if is_configured || options.on_mismatch == Some(OnMismatch::Refuse) {
+    if !options.adopts_key_prefix || options.on_mismatch == Some(OnMismatch::Refuse) {
         return Ok(false);
     }
     let prefix = match view.topology().key_prefix() {
-        None => default.clone(),
+        None => default,
+Some(served) if served == encode_key_prefix(&current) => return Ok(false),
         Some(served) => view.topology().decoded_key_prefix().ok_or_else(|| Error::TopologyMismatch {
             serving: view.id(),
             differences: format!(
-                "router.key_prefix is \"{served}\" in the cluster and \"{default}\" in the configuration; the cluster stores only the start of a long prefix, so it must be configured"
+                "router.key_prefix is \"{served}\" in the cluster and \"{current}\" in the configuration; the cluster stores only the start of a long prefix, so it must be configured"
             ),
         })?,
     };
@@ -55,7 +56,7 @@ pub(crate) fn adopt_key_prefix(
     }
     registry.set_key_prefix(&prefix)?;
     options.topology = options.topology.clone().with_key_prefix(&prefix);
-    options.has_adopted_prefix = prefix != default;
+
     Ok(true)
 }
 
@@ -131,7 +132,22 @@ pub(crate) fn report_override(stored: &View, started: &View) {
 }
 
 /// Warns about the differences that the router accepts.
-pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]) {
+pub(crate) fn report(
+    config: &Config,
+    options: &ConnectOptions,
+    view: &View,
+    registry: &NodeRegistry,
+) {
+    let (seeds, prefix) = (registry.seeds(), registry.key_prefix());
+    let target = view.next().unwrap_or(view.topology());
+    for (problem, remedy) in config.overridden_url_settings(target) {
+        events::url_setting_overridden(view.id(), &problem, remedy);
+    }
+    if prefix.is_empty()
+        && let Some((problem, remedy)) = Config::key_sharing_problem(target)
+    {
+        events::keys_not_shared(view.id(), &problem, &remedy);
+    }
     // A force reports the differences that remain when it has finished.
     if let Some(differences) = mismatch(options, view).filter(|_| !options.is_for_force) {
         events::mismatch(view.id(), &differences);
@@ -141,7 +157,7 @@ pub(crate) fn report(options: &ConnectOptions, view: &View, seeds: &[NodeHandle]
         events::other_key_prefix(view.id(), served, own);
     }
     // D12: empty servers cannot supply the prefix.
-    if options.init != Init::Never && options.has_adopted_prefix {
+    if options.init != Init::Never && prefix != config.router.key_prefix {
         events::adopted_key_prefix(view.id(), view.topology().key_prefix().unwrap_or_default());
     }
     // D12: on empty servers, this process would create a cluster with `on_data_loss = "continue"`.

@@ -24,8 +24,8 @@ pub(crate) struct ConnectOptions {
     pub(crate) connect_timeout: Duration,
     /// Receives progress reports while connecting.
     pub(crate) listener: Listener,
-    /// Whether the key prefix is the cluster's instead of the configured one.
-    pub(crate) has_adopted_prefix: bool,
+    /// Whether the cluster's key prefix replaces the configured one.
+    pub(crate) adopts_key_prefix: bool,
     /// How many of the listed servers were found to have left the cluster.
     pub(crate) retired_seeds: usize,
     /// The latest view that an unfinished connect has read.

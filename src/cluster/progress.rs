@@ -43,7 +43,7 @@ impl fmt::Display for ConnectProgress {
             }
             Self::FirstStart { wait } => write!(
                 f,
-                "bootstrapping the cluster: waiting {:?} until any locks that its servers may have forgotten have expired; if this cluster has never granted a lock, `ringlock init --now` skips the wait",
+                "bootstrapping the cluster: waiting {:?} until any locks that its servers may have forgotten have expired",
                 whole_millis(*wait)
             ),
             Self::Waiting { remaining } => write!(
@@ -64,21 +64,30 @@ pub(crate) struct Listener {
     callback: Option<Arc<ProgressCallback>>,
     /// Whether the start of the wait has been reported, so that retries do not report it again.
     is_reported: Arc<AtomicBool>,
+    /// How this process can be told to skip the wait of a first start.
+    init_advice: &'static str,
 }
 
 impl Listener {
     pub(crate) fn new(hear: impl Fn(&ConnectProgress) + Send + Sync + 'static) -> Self {
         Self {
             callback: Some(Arc::new(hear)),
-            is_reported: Arc::default(),
+            ..Self::default()
         }
     }
 
     /// Creates a listener that neither logs nor prints anything.
     pub(crate) fn silent() -> Self {
         Self {
-            callback: None,
             is_reported: Arc::new(AtomicBool::new(true)),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn with_init_advice(self, init_advice: &'static str) -> Self {
+        Self {
+            init_advice,
+            ..self
         }
     }
 
@@ -104,10 +113,17 @@ impl Listener {
         } else {
             ConnectProgress::Waiting { remaining: wait }
         };
-        events::first_start_waits(wait, &progress);
+        let mut text = progress.to_string();
+        if is_first {
+            text += &format!(
+                "; if this cluster has never granted a lock, skip the wait by starting once with {}",
+                self.init_advice
+            );
+        }
+        events::first_start_waits(wait, &text);
         match &self.callback {
             Some(hear) => hear(&progress),
-            None => notice::print_wait(wait, &progress),
+            None => notice::print_wait(wait, &text),
         }
     }
 

@@ -12,7 +12,7 @@ use crate::cluster::alias::AliasedNode;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::reply_time::ReplyTime;
 use crate::cluster::snapshot::ClusterSnapshot;
-use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, RouterConfig, expand_variables};
+use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, expand_variables};
 use crate::node::{MemoryNode, Node};
 use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::view::View;
@@ -109,11 +109,13 @@ impl NodeRegistry {
             }
         }
         let prefix = &config.router.key_prefix;
-        let is_default = *prefix == RouterConfig::default().key_prefix;
+
         Ok(Self(Mutex::new(Contents {
             config: config.clone(),
             known: nodes,
-            cluster_prefix: is_default.then(|| encode_key_prefix(prefix)),
+            cluster_prefix: config
+                .adopts_key_prefix()
+                .then(|| encode_key_prefix(prefix)),
             matched_by_address: BTreeSet::new(),
         })))
     }

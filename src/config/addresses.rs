@@ -1,6 +1,7 @@
 //! Builds a configuration from a list of URLs.
 
-use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, expand_variables};
+use crate::config::url_settings::UrlSettings;
+use crate::config::{Config, ConfigError, NodeConfig, expand_variables};
 
 /// The quote characters that are stripped from a URL.
 const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
@@ -9,11 +10,13 @@ const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 /// string or several, or a `&redis::Client`.
 ///
 /// For an existing cluster the URLs are only seeds, and the nodes keep their names and settings.
-/// Empty servers become a new cluster with default settings, and are named after their addresses.
+/// Empty servers become a new cluster, and are named after their addresses.
 /// So list **all** nodes, or set [`Init::Never`](crate::Init::Never) on the resulting [`Config`]: a
 /// server that restarted empty has no record that it belongs to a larger cluster.
 ///
-/// An address may end in `?on_data_loss=continue`, which sets [`OnDataLoss::Continue`].
+/// The query of any URL in the list can set `init`, `replicas`, `key_prefix`, `on_data_loss` and the
+/// times of [`RouterConfig`](crate::RouterConfig), as in `redis://127.0.0.1?key_prefix=&ttl=5s`. Where
+/// an existing cluster has another value, the router keeps the cluster's and warns.
 pub trait IntoConfig {
     /// Converts the value into a configuration.
     ///
@@ -71,17 +74,18 @@ impl Config {
     #[doc(hidden)]
     pub fn from_addresses(list: &str, named_by: &str) -> Result<Self, ConfigError> {
         let mut config = Self::default().as_served();
-        let mut on_data_loss = None;
+        let mut settings = UrlSettings::default();
         for (index, url) in split(list).into_iter().enumerate() {
             let invalid = |problem| ConfigError::Url {
                 node: format!("{} of {named_by}", index + 1),
                 problem,
             };
-            let url = take_on_data_loss(&url, &mut on_data_loss).map_err(invalid)?;
+            let url = settings.take_from(&url).map_err(invalid)?;
+            config.router = settings.router().map_err(invalid)?;
             let name = name(&url).map_err(invalid)?;
             config.nodes.push(NodeConfig::new(name, url));
         }
-        config.router.on_data_loss = on_data_loss.unwrap_or_default();
+        config.url_settings = Some(settings);
         Ok(config)
     }
 
@@ -90,37 +94,6 @@ impl Config {
     pub fn of_addresses(list: &str, named_by: &str) -> Result<Self, ConfigError> {
         Self::from_addresses(list, named_by)
     }
-}
-
-/// Returns `url` without the query field `on_data_loss`, and puts its value into `setting`.
-fn take_on_data_loss(url: &str, setting: &mut Option<OnDataLoss>) -> Result<String, String> {
-    let Some((place, query)) = url.split_once('?') else {
-        return Ok(url.into());
-    };
-    let mut others = Vec::new();
-    for field in query.split('&') {
-        let value = match field.split_once('=').unwrap_or((field, "")) {
-            ("on_data_loss", "wait") => OnDataLoss::Wait,
-            ("on_data_loss", "continue") => OnDataLoss::Continue,
-            ("on_data_loss", _) => {
-                return Err("has an on_data_loss that is neither wait nor continue".into());
-            }
-            _ => {
-                others.push(field);
-                continue;
-            }
-        };
-        if setting.replace(value).is_some_and(|before| before != value) {
-            return Err(
-                "contradicts an earlier on_data_loss: it is one setting for the whole cluster"
-                    .into(),
-            );
-        }
-    }
-    Ok(match others[..] {
-        [] => place.into(),
-        _ => format!("{place}?{}", others.join("&")),
-    })
 }
 
 /// Derives a node's name from its URL: the address without the scheme or credentials.
@@ -192,32 +165,6 @@ mod tests {
         assert_eq!(split("a:1 b:2,c:3"), ["a:1", "b:2", "c:3"]);
         assert_eq!(split("unix:///a b/c d"), ["unix:///a b/c d"]);
         assert_eq!(split(" ,\n\"\""), [""; 0]);
-    }
-
-    #[cfg(feature = "redis")]
-    #[test]
-    fn an_address_may_set_on_data_loss() {
-        let read = |list| Config::from_addresses(list, "x").map_err(|error| error.to_string());
-        let config =
-            read("redis://a/1?on_data_loss=continue unix:///s?db=2&on_data_loss=continue").unwrap();
-        assert_eq!(config.router.on_data_loss, OnDataLoss::Continue);
-        let urls: Vec<&str> = config.nodes.iter().map(|node| &*node.url).collect();
-        assert_eq!(urls, ["redis://a/1", "unix:///s?db=2"]);
-        assert_eq!(
-            read("redis://a").unwrap().router.on_data_loss,
-            OnDataLoss::Wait
-        );
-        for (list, problem) in [
-            ("redis://a?on_data_loss=true", "neither wait nor continue"),
-            ("redis://a?on_data_loss", "neither wait nor continue"),
-            (
-                "redis://a?on_data_loss=wait,redis://b?on_data_loss=continue",
-                "contradicts",
-            ),
-            ("redis://a?on-data-loss=continue", "under [router]"),
-        ] {
-            assert!(read(list).unwrap_err().contains(problem), "{list}");
-        }
     }
 
     #[cfg(feature = "redis")]

@@ -6,13 +6,7 @@ use std::time::SystemTime;
 /// The file that a configuration was loaded from, if it can be reread. All values compare equal, so
 /// that the path does not affect the equality of configurations.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Origin(
-    #[cfg_attr(
-        not(feature = "redis"),
-        expect(dead_code, reason = "in-memory nodes have no login")
-    )]
-    Option<LoadedFile>,
-);
+pub(crate) struct Origin(Option<LoadedFile>);
 
 impl Origin {
     /// Records `path` if it is a regular file, since a pipe cannot be reread. The path is made
@@ -25,7 +19,6 @@ impl Origin {
         }))
     }
 
-    #[cfg(feature = "redis")]
     pub(crate) fn file(&self) -> Option<&LoadedFile> {
         self.0.as_ref()
     }

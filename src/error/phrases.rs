@@ -23,6 +23,14 @@ pub(super) struct RemainingTime<'a>(pub(super) Option<Duration>, pub(super) Opti
 
 impl fmt::Display for RemainingTime<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self
+            .1
+            .is_some_and(|it| it.never_expires() && it.is_foreign())
+        {
+            return f.write_str(
+                " forever: the value has no expiry; if it is application data, lock another key",
+            );
+        }
         if self.1.is_some_and(Holder::never_expires) {
             return f.write_str(
                 " forever: the entry has no expiry; delete it manually with `ringlock release KEY --force`",

@@ -153,7 +153,7 @@ fn parse_address(url: &str, options: &RedisOptions) -> Result<Arc<Address>, Stri
     let address = Arc::new(Address::from_node(url, options)?);
     let ignored = ignored_fields(url);
     if !ignored.is_empty() {
-        events::fields_ignored(&address, &ignored.join(", "));
+        events::fields_ignored(&address, &ignored);
     }
     Ok(address)
 }

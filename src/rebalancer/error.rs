@@ -11,7 +11,7 @@ use crate::proto::membership::transition::Obstacle;
 use crate::proto::node::message::ViewId;
 
 /// An error from planning or applying a membership change.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebalanceError {
     /// An operation on the cluster failed.
@@ -144,6 +144,13 @@ pub enum RebalanceError {
         /// The parse error.
         detail: String,
     },
+}
+
+/// Prints the message and its source, because a `main` that returns an error shows this form.
+impl fmt::Debug for RebalanceError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self:#}")
+    }
 }
 
 impl From<TopologyError> for RebalanceError {

@@ -10,7 +10,7 @@ const UNREADABLE: &str = "cannot be taken from this client, because the certific
 const INSECURE: &str = "cannot be taken from this client, which accepts any certificate, whereas ringlock verifies certificates: add the node with its rediss:// url, and set `ca` of TlsConfig to the server's CA certificate";
 
 /// Uses the client's server, database and credentials. A client does not keep ringlock's own URL
-/// parameters, such as `on_data_loss`.
+/// parameters, such as `key_prefix`, so pass the URL itself if it has any.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -24,7 +24,10 @@ impl IntoConfig for &Client {
             node: "1 of the addresses".into(),
             problem: problem.into(),
         })?;
-        url.with_logins().into_config()
+        Ok(Config {
+            url_settings: None,
+            ..url.with_logins().into_config()?
+        })
     }
 }
 

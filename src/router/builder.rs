@@ -121,6 +121,21 @@ impl RouterBuilder {
         self
     }
 
+    /// Sets the longest TTL that a new cluster allows, by default 30 s. A server that restarts without
+    /// its data grants no lock for at least this long. Longer work needs no higher value, because
+    /// [`scope`](Router::scope) renews its lease.
+    pub fn max_ttl(mut self, max_ttl: Duration) -> Self {
+        self.config.router.max_ttl = max_ttl;
+        self
+    }
+
+    /// Sets the prefix of each lock's Redis key, by default `ringlock:`. Use `""` to share keys with
+    /// another lock library: see the guide's chapter on [migration](crate::guide::migration).
+    pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.config.router.key_prefix = prefix.into();
+        self
+    }
+
     /// Sets how long the process may keep a released lease for reuse by its next caller. See the
     /// guide's chapter on [retained leases](crate::guide::retention).
     pub fn retain(mut self, time: Duration) -> Self {
@@ -205,12 +220,12 @@ impl RouterBuilder {
     /// bootstraps a cluster nor starts a router.
     #[doc(hidden)]
     pub async fn report_differences(self) -> Result<(), Error> {
-        let (_, mut options, registry) = self.into_parts()?;
+        let (config, mut options, registry) = self.into_parts()?;
         let _closing = CloseOnDrop(Some(Arc::clone(&registry)));
         let init = std::mem::replace(&mut options.init, Init::Never);
         let (view, _) = connect::establish(&mut options, &registry).await?;
         options.init = init;
-        config_check::report(&options, &view, &registry.seeds());
+        config_check::report(&config, &options, &view, &registry);
         Ok(())
     }
 
@@ -249,8 +264,8 @@ impl RouterBuilder {
             init: config.router.init,
             on_mismatch: (!config.only_seeds).then_some(config.router.on_mismatch),
             connect_timeout: config.router.connect_timeout.max(patience),
-            listener,
-            has_adopted_prefix: false,
+            listener: listener.with_init_advice(config.how_to_init_now()),
+            adopts_key_prefix: config.adopts_key_prefix(),
             retired_seeds: 0,
             member_views: remembered
                 .iter()
@@ -273,7 +288,7 @@ async fn establish(
     // Close the nodes if this future fails or is dropped before a router owns them.
     let closing = CloseOnDrop(Some(Arc::clone(&registry)));
     let (view, handles) = connect::establish(&mut options, &registry).await?;
-    config_check::report(&options, &view, &registry.seeds());
+    config_check::report(&config, &options, &view, &registry);
     let reserved = config
         .router
         .clone()

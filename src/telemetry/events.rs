@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use tracing::{Instrument, Level, Span, debug, enabled, error, field, info, warn};
 
+#[cfg(feature = "redis")]
+use crate::config::url_settings::resembles_setting;
 use crate::error::{Error, Loss, NodeCause, whole_millis};
 use crate::proto::lease::{Fence, Key};
 #[cfg(feature = "redis")]
@@ -97,8 +99,13 @@ pub(crate) fn still_out(node: &str, address: &dyn fmt::Display, error: &NodeErro
 
 /// A node's url has fields for other clients.
 #[cfg(feature = "redis")]
-pub(crate) fn fields_ignored(address: &dyn fmt::Display, fields: &str) {
-    warn!(target: NODE, event = "fields_ignored", address = %Plain(address), fields, "the node's url has parameters that ringlock ignores: remove them");
+pub(crate) fn fields_ignored(address: &dyn fmt::Display, fields: &[&str]) {
+    warn!(target: NODE, event = "fields_ignored", address = %Plain(address), fields = fields.join(", "), "the node's url has parameters that ringlock ignores");
+    for name in fields.iter().filter(|it| resembles_setting(it)) {
+        notice::print_without_subscriber(&Plain(format_args!(
+            "warning: the parameter {name} of {address} is ignored: check its spelling, or set it under [router] or in the builder"
+        )));
+    }
 }
 
 /// An operator's assertion cannot be true.
@@ -282,6 +289,18 @@ pub(crate) fn mismatch(view: ViewId, differences: &str) {
     )));
 }
 
+/// The cluster overrides a setting in a URL.
+pub(crate) fn url_setting_overridden(view: ViewId, problem: &str, remedy: &str) {
+    warn!(target: VIEW, event = "url_setting_overridden", %view, "{problem}: {remedy}");
+    notice::print_without_subscriber(&format_args!("warning: {problem}: {remedy}"));
+}
+
+/// The key prefix is empty, but the layout does not exclude other lock clients.
+pub(crate) fn keys_not_shared(view: ViewId, problem: &str, remedy: &str) {
+    warn!(target: VIEW, event = "keys_not_shared", %view, "{problem}: {remedy}");
+    notice::print_without_subscriber(&format_args!("warning: {problem}: {remedy}"));
+}
+
 /// A bootstrap has used the configured topology instead of the stored one.
 pub(crate) fn stored_view_overridden(view: ViewId, differences: &str) {
     const TEXT: &str = "the cluster was bootstrapped with this configuration instead of its stored settings (restart the routers if every address has changed); if the configuration is outdated, update it and apply the lost changes again";
@@ -300,7 +319,7 @@ pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
 
 /// A process that connects by URLs, and may create a cluster, would wait too briefly for that.
 pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
-    const RISK: &str = "if the servers restart empty, this process does not wait long enough and a key can have two holders: use the cluster's configuration file, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
+    const RISK: &str = "if the servers restart empty, this process does not wait long enough and a key can have two holders: configure the cluster's max_ttl, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
     warn!(target: VIEW, event = "short_max_ttl", %view, ?served, ?own, "the cluster has a longer max_ttl than this process; {RISK}");
     notice::print_without_subscriber(&format_args!(
         "warning: the cluster's max_ttl is {served:?} and this process's is {own:?}; {RISK}"
@@ -317,7 +336,7 @@ pub(crate) fn would_continue(view: ViewId) {
 
 /// A process that may create a cluster would create it with another key prefix.
 pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
-    const RISK: &str = "if the servers restart empty, this process recreates the cluster with the default prefix and a key can have two holders: configure key_prefix, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
+    const RISK: &str = "if the servers restart empty, this process recreates the cluster with another prefix and a key can have two holders: give it and the cluster the same key_prefix, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
     warn!(target: VIEW, event = "adopted_key_prefix", %view, served = %Plain(served), "this process uses the cluster's key_prefix without having it configured; {RISK}");
     notice::print_without_subscriber(&Plain(format_args!(
         "warning: the cluster's key_prefix \"{served}\" is not configured here; {RISK}"

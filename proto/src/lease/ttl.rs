@@ -32,11 +32,21 @@ pub enum TtlError {
     },
     /// The TTL exceeds `max_ttl`, the time that a membership change waits for leases to expire.
     #[error(
-        "a ttl of {ttl:?} is above max_ttl = {max:?}: shorten it and extend the lease, or raise max_ttl for the whole cluster; a grace period (lock delay) adds to the ttl, and a minimum hold time raises it"
+        "a ttl of {ttl:?} (including any grace period) is above max_ttl = {max:?}: keep the default ttl, and let `scope` or `keep_alive` renew the lease while the work runs, as `ringlock exec` does; with a higher max_ttl, every server restart would stop locking for that long"
     )]
     TooLong {
         /// The TTL that was refused.
         ttl: Duration,
+        /// The cluster's max_ttl.
+        max: Duration,
+    },
+    /// The minimum hold time exceeds `max_ttl`.
+    #[error(
+        "at_least = {at_least:?} is above max_ttl = {max:?}: shorten it; to run a job once per period, see \"Once every five minutes\" in the guide's chapter on elections"
+    )]
+    MinHoldTooLong {
+        /// The minimum hold time that was refused.
+        at_least: Duration,
         /// The cluster's max_ttl.
         max: Duration,
     },

@@ -34,10 +34,13 @@ impl Reserve {
     /// Checks that the cluster allows an entry TTL that covers this reserve and a lease of `ttl`.
     ///
     /// # Errors
-    /// Returns [`TtlError::TooLong`] if the entry TTL would exceed `max`, the cluster's maximum.
+    /// Fails if the entry TTL would exceed `max`, the cluster's maximum.
     pub fn check(&self, ttl: Ttl, max: Duration) -> Result<(), TtlError> {
-        let whole = ttl.get().saturating_add(self.grace).max(self.at_least);
-        Ttl::new(whole, max).map(|_| ())
+        let at_least = self.at_least;
+        if at_least > max {
+            return Err(TtlError::MinHoldTooLong { at_least, max });
+        }
+        Ttl::new(ttl.get().saturating_add(self.grace), max).map(drop)
     }
 
     /// Returns the entry TTL for acquiring a lease of `ttl`. If the cluster's maximum TTL, `max`,

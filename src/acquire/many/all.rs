@@ -46,6 +46,7 @@ settings! {
         wait(wait: Duration)
             ", for all keys together. [`Duration::ZERO`] waits for no holder: it makes one attempt \
              at each key";
+        attempts(attempts: u32) ", for each key";
         retry_delay(delay: Duration);
         keep_alive() ", for every lease";
         keep_alive_every(interval: Duration) ", for every lease";

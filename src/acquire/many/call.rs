@@ -257,7 +257,7 @@ impl AcquireAllCall {
             }
             // G12: simultaneous single attempts would each get some keys, and all fail. So the first
             // key decides which of them goes on.
-            let is_deciding = granted == 0 && self.each.retry.is_one_try();
+            let is_deciding = granted == 0 && self.each.retry.max_attempts() == Some(1);
             let max = end.min(if is_deciding {
                 1
             } else {

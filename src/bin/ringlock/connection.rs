@@ -87,10 +87,11 @@ pub(crate) async fn connect_retrying(
 
 /// Connects for one lock, and bootstraps a cluster that is new or has lost its data if the
 /// configuration allows it. An explicit `wait` also limits the bootstrap's wait, which
-/// is otherwise added to the configured wait.
+/// is otherwise added to the configured wait. `init_command` is suggested at a first start.
 pub(crate) async fn connect_for(
     wait: Option<Duration>,
     config: Config,
+    init_command: &str,
     output: Output,
 ) -> Result<Router, Failure> {
     let limit = wait.unwrap_or(config.router.wait);
@@ -101,7 +102,7 @@ pub(crate) async fn connect_for(
         loop {
             let builder = RouterBuilder::from(config.clone());
             match builder
-                .on_progress(announcer(progress.clone(), output))
+                .on_progress(announcer(progress.clone(), init_command.into(), output))
                 .connect()
                 .await
             {
@@ -146,6 +147,7 @@ pub(crate) async fn connect_for(
 /// bootstrap has left to `remaining`.
 fn announcer(
     remaining: watch::Sender<Option<Duration>>,
+    init_command: String,
     output: Output,
 ) -> impl Fn(&ConnectProgress) + Send + Sync {
     let (began, is_unreachable_reported) = (Instant::now(), AtomicBool::new(false));
@@ -160,7 +162,9 @@ fn announcer(
                     && !is_unreachable_reported.swap(true, Ordering::Relaxed)
             }
         };
-        if is_news {
+        if is_news && matches!(progress, ConnectProgress::FirstStart { .. }) {
+            output.note(&format!("ringlock: {progress}; if this cluster has never granted a lock, `{init_command}` skips the wait"));
+        } else if is_news {
             output.note(&format!("ringlock: {progress}"));
         }
     }

@@ -131,7 +131,7 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             command => command,
         };
         if let Command::Exec(options) = command {
-            return exec::run(&options, source.checked()?, output).await;
+            return exec::run(&options, &source, output).await;
         }
         let is_offline = match &command {
             Command::Route(options) => options.offline,

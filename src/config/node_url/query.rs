@@ -40,8 +40,7 @@ pub(super) fn asks_for_tls(url: &str) -> bool {
 /// Returns the names of the query parameters that ringlock ignores in a valid URL.
 pub(crate) fn ignored_fields(url: &str) -> Vec<&str> {
     let (_, query) = url.split_once('?').unwrap_or_default();
-    let names = query.split('&').filter_map(|field| field.split_once('='));
-    let names = names.map(|(name, _)| name);
+    let names = query.split('&').filter_map(|field| field.split('=').next());
     names
         .filter(|name| is_word(name) && is_ignorable(name) && !is_tls_switch(name))
         .collect()

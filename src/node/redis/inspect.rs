@@ -25,6 +25,7 @@ use crate::proto::node::message::{
 };
 
 mod facts;
+mod keyspace;
 mod pulse;
 mod readers;
 mod scan;
@@ -131,6 +132,7 @@ impl Inspector<'_> {
         &mut self,
         facts: &Facts,
     ) -> Result<(NodeStatus, Option<Arc<str>>), NodeError> {
+        let incarnation = facts.incarnation()?;
         let (id, member) = (self.server.state("id"), self.server.state("m"));
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"GET", &id]);
@@ -152,7 +154,7 @@ impl Inspector<'_> {
                 serving: serving.map(|id| id.parse()).transpose().ok()?,
                 nonce,
                 stamped,
-                incarnation: facts.incarnation().ok()?,
+                incarnation,
             };
             Some((status, document))
         };
@@ -227,6 +229,16 @@ impl Inspector<'_> {
             }
         }
         self.find_readers(keys, &mut all).await?;
+        let is_lock = |it: &Entry| {
+            self.server
+                .keyspace
+                .is_lock(&it.holder(), it.remaining.is_some())
+        };
+        for (key, found) in keys.iter().zip(&mut all) {
+            if key.as_permit().is_none() && !found.entries().iter().all(is_lock) {
+                *found = Found::NoLock;
+            }
+        }
         Ok(all)
     }
 
@@ -444,10 +456,21 @@ pub enum Found {
     /// The key holds a shared lock, and these are up to [`MAX_READERS`] of its readers. The list is
     /// empty if the readers have left and the key is reserved for a waiting writer.
     Shared(Vec<Entry>),
-    /// The key holds a value that is not a lock.
+    /// The key holds a value that is not a lock. Without a key prefix, that is any value that
+    /// ringlock did not write.
     NoLock,
     /// The key is part of ringlock's internal state.
     State,
+}
+
+impl Found {
+    fn entries(&self) -> &[Entry] {
+        match self {
+            Self::Held(entry) => std::slice::from_ref(entry),
+            Self::Shared(readers) => readers,
+            Self::Free | Self::NoLock | Self::State => &[],
+        }
+    }
 }
 
 /// One holder's lock entry on one node.

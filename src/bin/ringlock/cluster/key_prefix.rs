@@ -6,20 +6,18 @@ use ringlock::{Config, RouterConfig};
 
 use crate::output::{Exit, Failure, printable};
 
-/// Returns `config` with the cluster's key prefix, unless `config` has a prefix other than the
-/// default, or the cluster's prefix is unknown.
+/// Returns `config` with the cluster's key prefix, if `config` adopts it and it is stored whole.
 pub(crate) fn adopted(config: &Config, served: &Topology) -> Config {
     let mut config = config.clone();
-    if config.router.key_prefix == RouterConfig::default().key_prefix
-        && let Some(prefix) = served.decoded_key_prefix()
-    {
+    let prefix = match served.key_prefix() {
+        Some(_) => served.decoded_key_prefix(),
+        None => Some(RouterConfig::default().key_prefix),
+    };
+    if let Some(prefix) = prefix.filter(|_| config.adopts_key_prefix()) {
         config.router.key_prefix = prefix;
     }
     config
 }
-
-/// The advice for a [`conflict`].
-pub(crate) const CONFLICT_REMEDY: &str = "configure the cluster's key_prefix in every process that locks the same keys; a plan cannot change it";
 
 /// Describes the risk if `config` locks under another key prefix than the cluster's (D17).
 pub(crate) fn conflict(config: &Config, served: &Topology) -> Option<String> {
@@ -34,7 +32,7 @@ pub(crate) fn conflict(config: &Config, served: &Topology) -> Option<String> {
 /// Refuses the default prefix where the cluster has one that cannot be [`adopted`]: the command
 /// would report held keys as free.
 pub(super) fn check(config: &Config, served: &Topology) -> Result<(), Failure> {
-    if config.router.key_prefix != RouterConfig::default().key_prefix {
+    if !config.adopts_key_prefix() {
         return Ok(());
     }
     let Some(message) = conflict(config, served) else {

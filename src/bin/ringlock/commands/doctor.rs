@@ -3,15 +3,18 @@
 pub(crate) mod checks;
 pub(crate) mod data_loss;
 mod failover;
+pub(crate) mod key_sharing;
 mod node_list;
 pub(crate) mod spread;
 mod views;
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ringlock::{Config, ConfigError, NodeError, NodeErrorKind, OnDataLoss};
+use ringlock::node::redis::inspect::Server;
+use ringlock::{Config, ConfigError, NodeError, NodeErrorKind};
 
 use crate::checklist::{CheckStatus, Report};
 use crate::cluster::{Cluster, ClusterSnapshot};
@@ -43,12 +46,8 @@ pub(crate) struct Options {
 /// The configuration under test.
 struct Setup {
     config: Config,
-    /// The URLs that were given in place of a file.
-    urls: Option<Vec<String>>,
-    /// The configured key prefix; `config` may have the cluster's.
-    key_prefix: String,
-    /// The configured setting; `config` may have the cluster's.
-    on_data_loss: OnDataLoss,
+    /// The configuration as it was given. `config` may have the cluster's settings and nodes.
+    given: Config,
 }
 
 pub(crate) async fn run(
@@ -85,15 +84,21 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
             checks::check_scheduling_latency(report).await;
             checks::servers(&mut snapshot, report).await;
             checks::check_cluster(&setup.config, &snapshot, report);
-            data_loss::check(setup.on_data_loss, &setup.config, &snapshot, report);
+            data_loss::check(
+                setup.given.router.on_data_loss,
+                &setup.config,
+                &snapshot,
+                report,
+            );
             failover::check(&mut snapshot, report).await;
+            key_sharing::check(&setup.config, &snapshot, report);
             let Some(view) = &snapshot.view else {
                 return spread::check(&setup.config.layout(), report);
             };
             spread::check(view.next().unwrap_or(view.topology()), report);
-            node_list::check_key_prefix(&setup.key_prefix, &setup.config, view, report);
-            if let Some(urls) = &setup.urls {
-                node_list::check(urls, &setup.config, view, report);
+            node_list::check_key_prefix(&setup.given, view, report);
+            if setup.given.has_only_seeds() {
+                node_list::check(&setup.given, &setup.config, view, report);
             }
         }
         Err(failure) => report.nodes(failure),
@@ -129,20 +134,11 @@ async fn configuration(
         let source = ConfigSource::choose(source)?;
         let mut config = source.read()?;
         config.router.init = init_policy::resolve(config.router.init, options.no_init)?;
-        let urls = config.nodes.iter().map(|node| node.url.clone());
-        let urls = matches!(source, ConfigSource::Nodes { .. }).then(|| urls.collect());
-        let key_prefix = config.router.key_prefix.clone();
-        let on_data_loss = config.router.on_data_loss;
-        let config = source.complete(config).await?;
-        Ok::<_, Failure>((
-            source,
-            Setup {
-                config,
-                urls,
-                key_prefix,
-                on_data_loss,
-            },
-        ))
+        let setup = Setup {
+            given: config.clone(),
+            config: source.complete(config).await?,
+        };
+        Ok::<_, Failure>((source, setup))
     };
     let (source, setup) = match read.await {
         Ok(read) => read,
@@ -160,6 +156,13 @@ async fn configuration(
             report.fail("replicas", None, format!("{error:#}"), remedy);
         }
         Err(error) => report.fail("configuration", None, format!("{error:#}"), remedy),
+        Ok(()) if config.router.replicas > config.nodes.len() => {
+            let detail = format!(
+                "replicas is {}, but fewer nodes are listed",
+                config.router.replicas
+            );
+            report.fail("replicas", None, detail, remedy);
+        }
         Ok(()) => {
             let (router, nodes) = (&config.router, config.nodes.len());
             report.ok("configuration", None, source.to_string());
@@ -176,5 +179,24 @@ async fn configuration(
     }
     checks::labels(config, report);
     node_list::check_namespace(config, report);
+    list_ignored_parameters(&setup.given, report);
     Some(setup)
+}
+
+fn list_ignored_parameters(config: &Config, report: &mut Report) {
+    let servers = config
+        .nodes
+        .iter()
+        .filter_map(|node| Server::from_config(config, node).ok()?);
+    let names: BTreeSet<String> = servers
+        .flat_map(|it| it.ignored_parameters().to_vec())
+        .collect();
+    if !names.is_empty() {
+        let detail = format!(
+            "ringlock ignores these URL parameters: {}",
+            Vec::from_iter(names).join(", ")
+        );
+        let remedy = "nothing, if they are meant for another client; otherwise set them under [router] in a file";
+        report.warn("parameters", None, detail, remedy);
+    }
 }

@@ -23,6 +23,7 @@ pub(crate) use signals::signal_by_name;
 use signals::{Signals, killed_by};
 
 use crate::cluster::IN_MEMORY;
+use crate::config_source::ConfigSource;
 use crate::connection::connect_for;
 use crate::init_policy;
 use crate::key_text::KeyText;
@@ -195,10 +196,16 @@ struct ExitReport {
 
 pub(crate) async fn run(
     options: &Options,
-    config: Config,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
-    let done = attempt(options, config, output).await;
+    let done = attempt(
+        options,
+        source.checked()?,
+        &source.qualify("ringlock init --now"),
+        output,
+    )
+    .await;
     done.or_else(|failure| match failure.exit {
         // Exit code 0 means that a conflict is expected, and any output would make cron send mail.
         Exit::NotLocked if options.conflict_exit_code == 0 && !output.is_structured() => {
@@ -214,6 +221,7 @@ pub(crate) async fn run(
 async fn attempt(
     options: &Options,
     mut config: Config,
+    init_command: &str,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let mut nodes = config.nodes.iter();
@@ -237,7 +245,7 @@ async fn attempt(
     // Do the fallible setup before acquiring the lock.
     let mut supervisor = Supervisor::spawn(options, is_group, output)?;
     let router = tokio::select! {
-        router = connect_for(wait, config, output) => router?,
+        router = connect_for(wait, config, init_command, output) => router?,
         signal = signals.end() => return Ok(ExitCode::from(killed_by(signal.as_raw()))),
     };
     loop {

@@ -240,14 +240,15 @@ fn check_key_prefix(config: &Config, view: &View) -> Result<(), Failure> {
         "the cluster keeps its stored settings: view {} is active, and {conflict}",
         view.id()
     );
-    Err(Failure::new(Exit::Failed, message).next(key_prefix::CONFLICT_REMEDY))
+    Err(Failure::new(Exit::Failed, message).next(Config::KEY_PREFIX_REMEDY))
 }
 
 fn report(reporter: &mut ProgressReporter, progress: &ConnectProgress) {
     const WAIT_MESSAGE: &str = "waiting until all earlier locks have expired";
     match progress {
         ConnectProgress::FirstStart { .. } => {
-            reporter.introduce(&progress.to_string(), WAIT_MESSAGE)
+            let advice = "if this cluster has never granted a lock, the option --now of `init` skips the wait";
+            reporter.introduce(&format!("{progress}; {advice}"), WAIT_MESSAGE)
         }
         ConnectProgress::Waiting { remaining } => reporter.report(WAIT_MESSAGE, Some(*remaining)),
         other => reporter.report(&other.to_string(), None),

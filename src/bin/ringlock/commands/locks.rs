@@ -23,6 +23,8 @@ use crate::table::table;
 ///
 /// Servers keep a key that is not released up to 10% of its TTL longer than shown.
 ///
+/// With an empty key_prefix, other clients' locks look like application data, and are not listed.
+///
 /// Without --key, every node is scanned. If the list may be incomplete, the command says so and
 /// exits with 8, or with 4 if a node was skipped.
 #[derive(Args, Debug)]
@@ -191,7 +193,7 @@ pub(crate) fn warn_of_other_cluster(snapshot: &ClusterSnapshot<'_>, output: Outp
 }
 
 /// The advice for a key that holds data other than a lock.
-pub(crate) const NO_LOCK: &str = "another program's data or lock prevents locking there: if it guards the same work, stop that program first; otherwise use another key_prefix, or, if no program needs the data, delete those keys with DEL";
+pub(crate) const NO_LOCK: &str = "another program's data or lock is stored there, and ringlock leaves it alone: if it is a lock, release it through that program; if it is data, lock another key";
 
 /// Returns the keys to list, the reason why there may be more, and the skipped nodes.
 async fn scan(
@@ -409,6 +411,7 @@ pub(crate) fn rows(locks: &[Lock]) -> String {
 fn human(locks: &Locks) -> String {
     let table = match (locks.locks.is_empty(), locks.skipped.is_empty()) {
         (true, true) if locks.is_cut_short => "no lock was found".into(),
+        (true, true) if !locks.no_locks.is_empty() => "no lock was found".into(),
         (true, true) => "nothing is locked".into(),
         (true, false) => "nothing is locked on the other nodes".into(),
         (false, _) => rows(&locks.locks),
@@ -422,7 +425,9 @@ fn human(locks: &Locks) -> String {
         );
     }
     for NoLock { key, on } in &locks.no_locks {
-        text.push(format!("{key} on {on} is not a lock: {NO_LOCK}"));
+        text.push(format!(
+            "{key} on {on} is not a lock of ringlock: {NO_LOCK}"
+        ));
     }
     text.join("\n")
 }

@@ -18,6 +18,7 @@ use self::changes::{ChainedChange, ChangeCommand};
 use crate::change_run::DURABLE_ADVICE;
 use crate::checklist::CheckStatus;
 use crate::cluster::{Cluster, key_prefix};
+use crate::commands::doctor::key_sharing;
 use crate::commands::doctor::spread;
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::connect;
@@ -144,6 +145,7 @@ pub(crate) async fn run(
         .plan(changes.collect::<Vec<_>>())
         .await?;
     spread::check(&plan.to, &mut findings);
+    key_sharing::check_topology(&config, &plan.to, &mut findings);
     preflight::check_members(&members, &plan, &mut findings);
     let order = safe_order(&config, &plan, other_logins);
     check_durations(config, source.is_file(), &plan)?;

@@ -163,7 +163,7 @@ pub(crate) async fn run(
     }
     if !found.no_locks.is_empty() {
         let message = format!(
-            "{} holds something other than a lock on so many nodes that it cannot be locked",
+            "{} holds something other than a lock of ringlock on so many nodes that it cannot be locked",
             released.key
         );
         return Err(Failure::new(Exit::Failed, message).next(locks::NO_LOCK));

@@ -99,7 +99,13 @@ impl Identity {
                 let tag = self.tag.as_deref().unwrap_or_default();
                 Ok(format!("{run}{tag}/{history}"))
             }
-            _ => Err(malformed_reply("INFO")),
+            (run, _) => {
+                let field = run.map_or("run_id", |_| "master_replid");
+                let message = format!(
+                    "the server's INFO has no {field}, which ringlock needs to detect a restart or failover"
+                );
+                Err(NodeError::new(NodeErrorKind::Unsuitable, message))
+            }
         }
     }
 

@@ -43,7 +43,7 @@ impl Facts {
     /// failover.
     ///
     /// # Errors
-    /// [`Protocol`](crate::NodeErrorKind::Protocol): the server reports none.
+    /// [`Unsuitable`](crate::NodeErrorKind::Unsuitable): the server reports none.
     pub fn incarnation(&self) -> Result<Incarnation, NodeError> {
         self.identity.incarnation().map(Into::into)
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::node::redis::inspect::keyspace::Keyspace;
 use crate::node::redis::inspect::{Inspector, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
@@ -96,7 +97,13 @@ impl Inspector<'_> {
     pub async fn continue_scan(&mut self, scan: Scan) -> Result<Scan, NodeError> {
         let mut search = scan.search;
         let mut keys = BTreeSet::from_iter(scan.keys);
-        for _ in 0..MAX_SCAN_ROUNDS {
+        // Reading the values too makes a round about ten times as slow.
+        let cost = if self.server.keyspace == Keyspace::Whole {
+            10
+        } else {
+            1
+        };
+        for _ in 0..MAX_SCAN_ROUNDS / cost {
             let Some((wanted, others)) = search.types.split_first() else {
                 break;
             };
@@ -105,7 +112,8 @@ impl Inspector<'_> {
             }
             let answer = self.page(&search.cursor, &search.pattern, wanted).await?;
             let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
-            keys.extend(names.into_iter().filter_map(|name| self.server.key(name)));
+            let listed = names.into_iter().filter_map(|name| self.server.key(name));
+            keys.extend(self.without_data(listed.collect()).await?);
             if next == b"0" {
                 search.types = others;
             }
@@ -122,6 +130,19 @@ impl Inspector<'_> {
             is_cut,
             search,
         })
+    }
+
+    /// Removes the application's keys where no prefix does, so that they do not use up a scan's limit.
+    async fn without_data(&mut self, keys: Vec<Key>) -> Result<Vec<Key>, NodeError> {
+        if self.server.keyspace != Keyspace::Whole {
+            return Ok(keys);
+        }
+        let found = self.find(&keys).await?;
+        let locks = keys
+            .into_iter()
+            .zip(found)
+            .filter(|(_, found)| !found.entries().is_empty());
+        Ok(locks.map(|(key, _)| key).collect())
     }
 
     /// Scans for names that match `pattern`, whose values have one of these types.

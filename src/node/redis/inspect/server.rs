@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use super::{Inspector, REPLY_TIMEOUT};
 use crate::clock;
+use crate::config::node_url::ignored_fields;
 use crate::config::{Config, ConfigError, NodeConfig, Password, expand_variables};
 use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
+use crate::node::redis::inspect::keyspace::Keyspace;
 use crate::node::redis::options::{RedisOptions, permit_names};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
@@ -63,6 +65,8 @@ impl fmt::Debug for Credentials {
 pub struct Server {
     address: Address,
     key_prefix: Vec<u8>,
+    pub(super) keyspace: Keyspace,
+    ignored_parameters: Vec<String>,
     namespace: String,
     connect_timeout: Duration,
 }
@@ -76,9 +80,12 @@ impl Server {
     /// which may contain a password.
     pub fn new(url: &str, options: &RedisOptions) -> Result<Self, String> {
         let address = Address::from_node(url, options)?;
+        let keyspace = Keyspace::from_prefix(&options.key_prefix);
         let options = options.clone().named_at(&address);
         Ok(Self {
             address,
+            keyspace,
+            ignored_parameters: ignored_fields(url).into_iter().map(Into::into).collect(),
             key_prefix: options.key_prefix.into_bytes(),
             namespace: options.namespace,
             connect_timeout: options.connect_timeout,
@@ -173,6 +180,45 @@ impl Server {
         };
         let answers = inspector.ask(write, 2).await?;
         ErrorReply::first(&answers).map_or(Ok(()), |error| Err(error.explain()))
+    }
+
+    /// Checks that the user may run the commands of the wait queues. Changes nothing.
+    #[doc(hidden)]
+    pub async fn check_wait_queues(&self) -> Result<(), NodeError> {
+        let (key, channel) = (self.state("probe"), self.state("r:probe"));
+        let commands: [&[&[u8]]; 7] = [
+            &[b"CLIENT", b"CACHING", b"NO"],
+            &[b"ZADD", &key, b"XX", b"0", b""],
+            &[b"ZRANGE", &key, b"0", b"0"],
+            &[b"ZRANK", &key, b""],
+            &[b"ZREM", &key, b""],
+            &[b"PUBLISH", &channel, b""],
+            &[b"SUBSCRIBE", &channel],
+        ];
+        let write = |out: &mut Vec<u8>| {
+            command(out, &[b"CLIENT", b"TRACKING", b"ON", b"OPTOUT"]);
+            commands.iter().for_each(|parts| command(out, parts));
+        };
+        let answers = self.open().await?.ask(write, 1 + commands.len()).await?;
+        let denial = ErrorReply::all(&answers).find(ErrorReply::is_denial);
+        denial.map_or(Ok(()), |error| Err(error.explain()))
+    }
+
+    /// Returns the command that allows the user to join wait queues.
+    #[doc(hidden)]
+    pub fn wait_queue_acl(&self) -> String {
+        let user = self.address.username.as_deref().unwrap_or("default");
+        format!(
+            "ACL SETUSER {} &{}!r:* +publish +subscribe +client|caching +zadd +zrange +zrank +zrem",
+            user.escape_debug(),
+            self.namespace
+        )
+    }
+
+    /// Returns the names of the URL's parameters that ringlock ignores.
+    #[doc(hidden)]
+    pub fn ignored_parameters(&self) -> &[String] {
+        &self.ignored_parameters
     }
 
     pub(crate) fn key_prefix(&self) -> &[u8] {

@@ -242,7 +242,9 @@ impl<'a> ErrorReply<'a> {
     /// The error reply as an error of the node.
     pub(crate) fn explain(&self) -> NodeError {
         match self.rule() {
-            Some(rule) => self.with(rule.kind, rule.advice),
+            Some(_) if self.is_denial() && self.details.contains(" key") => self.with(Denied,
+"the server's ACL denies the user a key that ringlock needs: allow it, or start both key_prefix and namespace with a prefix that the user may access"),
+Some(rule) => self.with(rule.kind, rule.advice),
             None => self.with(NodeErrorKind::Protocol, "the server refuses a command"),
         }
     }

@@ -7,7 +7,7 @@ use ringlock::proto::membership::identity::{follows_failovers, names_redis_clust
 use ringlock::{Config, NodeErrorKind};
 
 use crate::checklist::Report;
-use crate::cluster::key_prefix::CONFLICT_REMEDY;
+
 use crate::cluster::{
     ClusterSnapshot, Inspection, SPLIT_ADVICE, ServerReport, epoch_ahead_text, format_address,
     is_split,
@@ -142,17 +142,33 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
                 report.fail("writes", Some(name), error.to_string(), remedy);
             }
         }
-        match server_report.node.server.check_tracking().await {
-            Ok(()) => report.ok(
-                "tracking",
-                Some(name),
-                "the server reports when keys change",
-            ),
-            Err(error) => {
-                let detail = format!("waiting callers poll: {error}");
-                let remedy = "let the user run HELLO and CLIENT TRACKING";
-                report.warn("tracking", Some(name), detail, remedy);
-            }
+        waiting(name, &server_report.node.server, report).await;
+    }
+}
+
+/// Checks that waiting callers are notified, and served in order.
+async fn waiting(name: &str, server: &Server, report: &mut Report) {
+    if let Err(error) = server.check_tracking().await {
+        let detail = format!("waiting callers poll: {error}");
+        let remedy = "let the user run HELLO and CLIENT TRACKING";
+        return report.warn("tracking", Some(name), detail, remedy);
+    }
+    report.ok(
+        "tracking",
+        Some(name),
+        "the server reports when keys change",
+    );
+    match server.check_wait_queues().await {
+        Ok(()) => report.ok(
+            "queues",
+            Some(name),
+            "waiting processes are served in order",
+        ),
+        Err(error) => {
+            let detail =
+                format!("processes cannot queue for a busy key, so some may starve: {error}");
+            let remedy = format!("run this on the server: {}", server.wait_queue_acl());
+            report.warn("queues", Some(name), detail, remedy);
         }
     }
 }
@@ -171,6 +187,10 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
             report.ok("reachable", name, address);
             let remedy = "correct the node's credentials, or the ACL of the user";
             report.fail("credentials", name, error.to_string(), remedy);
+        }
+        NodeErrorKind::Unsuitable => {
+            let remedy = "correct that, or use another server: the guide's chapter on servers lists the supported ones";
+            report.fail("reachable", name, error.to_string(), remedy);
         }
         NodeErrorKind::NotReady | NodeErrorKind::Overloaded => {
             let remedy = "do what the server's error asks for, or wait until the condition ends";
@@ -329,7 +349,7 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
         let remedy = if is_split {
             SPLIT_ADVICE
         } else if difference.starts_with("router.key_prefix") {
-            CONFLICT_REMEDY
+            Config::KEY_PREFIX_REMEDY
         } else {
             "give all routers the same configuration, or change the cluster's settings with `ringlock plan`"
         };

@@ -14,12 +14,15 @@ const CHECK: &str = "node list";
 
 /// Checks that the URL list is complete. `given` holds the user's URLs; `config` also has the
 /// members discovered through them.
-pub(super) fn check(given: &[String], config: &Config, view: &View, report: &mut Report) {
-    check_max_ttl(config, view, report);
+pub(super) fn check(given: &Config, config: &Config, view: &View, report: &mut Report) {
+    check_max_ttl(given, view, report);
+    for (detail, remedy) in given.overridden_url_settings(view.next().unwrap_or(view.topology())) {
+        report.warn("url settings", None, detail, remedy);
+    }
     let members = &view.next().unwrap_or(view.topology()).nodes;
     let is_given = |name: &str| {
         let mut nodes = config.nodes.iter();
-        nodes.any(|node| node.name == name && given.contains(&node.url))
+        nodes.any(|node| node.name == name && given.nodes.iter().any(|it| it.url == node.url))
     };
     let missing = members.iter().filter(|member| !is_given(&member.name));
     let missing: Vec<&str> = missing.map(|member| &*member.address).collect();
@@ -41,19 +44,25 @@ pub(super) fn check(given: &[String], config: &Config, view: &View, report: &mut
     }
 }
 
-/// Fails a process that has the cluster's key prefix only by adopting it. `own` is the configured
-/// prefix.
-pub(super) fn check_key_prefix(own: &str, config: &Config, view: &View, report: &mut Report) {
+/// Fails a process that has the cluster's key prefix only by adopting it.
+pub(super) fn check_key_prefix(config: &Config, view: &View, report: &mut Report) {
     if view.topology().key_prefix().is_none() {
         let detail = "an earlier version has left the view without a key_prefix, so processes can neither adopt nor check it: those with different prefixes do not exclude each other";
         let remedy = "configure the same key_prefix in every process; a process with only URLs uses the default";
         return report.warn("key prefix", None, detail, remedy);
     }
-    let is_default = own == RouterConfig::default().key_prefix;
+    let own = &config.router.key_prefix;
     let adopted = view.topology().decoded_key_prefix();
-    if is_default && adopted.is_some_and(|it| it != own) && config.router.init != Init::Never {
-        let detail = "the cluster's key_prefix is not configured here: if the servers lose their data, this process recreates the cluster with the default prefix, and a key can have two holders";
-        let remedy = "set key_prefix in a configuration file, or set init to never with --no-init or RINGLOCK_INIT=never";
+    if config.adopts_key_prefix()
+        && adopted.is_some_and(|it| it != *own)
+        && config.router.init != Init::Never
+    {
+        let detail = "the cluster's key_prefix is not configured here: if the servers lose their data, this process recreates the cluster with another prefix, and a key can have two holders";
+        let remedy = if config.has_key_prefix_from_url() {
+            Config::KEY_PREFIX_REMEDY
+        } else {
+            "set key_prefix in the file or URL, or set init to never with --no-init or RINGLOCK_INIT=never"
+        };
         report.fail("key prefix", None, detail, remedy);
     }
 }
@@ -70,13 +79,12 @@ pub(super) fn check_namespace(config: &Config, report: &mut Report) {
 }
 
 fn check_max_ttl(config: &Config, view: &View, report: &mut Report) {
-    // `config` has the cluster's value by now, which empty servers cannot supply.
-    let (own, served) = (RouterConfig::default().max_ttl, view.topology().max_ttl());
+    let (own, served) = (config.router.max_ttl, view.topology().max_ttl());
     if own < served && waits_after_loss(view) && config.router.init != Init::Never {
         let detail = format!(
             "the cluster's max_ttl is {served:?}, but if the servers lose their data, a process with these URLs waits only {own:?}, and a key can have two holders"
         );
-        let remedy = "use the cluster's configuration file, or set init to never with --no-init or RINGLOCK_INIT=never";
+        let remedy = "set the cluster's max_ttl in the URL, or set init to never with --no-init or RINGLOCK_INIT=never";
         report.fail("init wait", None, detail, remedy);
     }
 }

@@ -1,0 +1,241 @@
+//! The `[router]` settings in the queries of URLs that stand in for a configuration.
+
+use std::collections::BTreeMap;
+
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+
+use crate::config::{Config, RouterConfig, expand_variables, parse_duration};
+use crate::proto::membership::cluster_name::encode_key_prefix;
+use crate::proto::membership::topology::Topology;
+
+/// The settings that a URL can have.
+const SETTINGS: [&str; 12] = [
+    "init",
+    "replicas",
+    "key_prefix",
+    "on_data_loss",
+    "ttl",
+    "max_ttl",
+    "view_lease",
+    "wait",
+    "max_hold",
+    "retain",
+    "node_timeout",
+    "connect_timeout",
+];
+
+/// Other clients have parameters of these names, whose values are numbers without a unit.
+const COMMON_NAMES: [&str; 3] = ["ttl", "wait", "connect_timeout"];
+
+/// The settings that a list of URLs has, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct UrlSettings(BTreeMap<String, Value>);
+
+impl UrlSettings {
+    /// Adds the settings of `url`, and returns the URL without them. An error completes the sentence
+    /// "its url …".
+    pub(super) fn take_from(&mut self, url: &str) -> Result<String, String> {
+        let rest = self.take_written(url)?;
+        // Variables are normally expanded later, so that the configuration has none of their secrets.
+        let expanded = expand_variables(&rest)?;
+        let expanded_rest = self.take_written(&expanded)?;
+        Ok(if expanded_rest == expanded {
+            rest
+        } else {
+            expanded_rest
+        })
+    }
+
+    fn take_written(&mut self, url: &str) -> Result<String, String> {
+        let Some((address, query)) = url.split_once('?') else {
+            return Ok(url.into());
+        };
+        let mut others = Vec::new();
+        for field in query.split('&') {
+            let (name, value) = field.split_once('=').unwrap_or((field, ""));
+            let is_foreign = COMMON_NAMES.contains(&name) && value.parse::<f64>().is_ok();
+            if SETTINGS.contains(&name) && !is_foreign && !value.contains("${") {
+                self.insert(name, value)?;
+            } else {
+                others.push(field);
+            }
+        }
+        Ok(match others[..] {
+            [] => address.into(),
+            _ => format!("{address}?{}", others.join("&")),
+        })
+    }
+
+    fn insert(&mut self, name: &str, encoded: &str) -> Result<(), String> {
+        // The text may be the end of a password that has a `?`, so it is not shown.
+        if encoded.contains(['@', '#', '?']) {
+            return Err(format!(
+                "has an @, # or ? after {name}: separate parameters with &, and percent-encode these characters in a value or password"
+            ));
+        }
+        let invalid = |problem| format!("has an invalid {name}: {problem}");
+        let text = percent_decode_str(encoded.trim_matches(['"', '\'']))
+            .decode_utf8()
+            .map_err(|error| invalid(error.to_string()))?;
+        let value = match text.parse::<u64>() {
+            Ok(number) if name == "replicas" => Value::from(number),
+            _ => Value::from(text),
+        };
+        let before = self.router()?;
+        let is_repeated = self.0.insert(name.into(), value).is_some();
+        if self.router().map_err(invalid)? != before && is_repeated {
+            return Err(format!(
+                "contradicts an earlier {name}: it is one setting for the whole list"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Parses the settings like the `[router]` section of a file.
+    pub(super) fn router(&self) -> Result<RouterConfig, String> {
+        let section = self.0.clone().into_iter().collect();
+        let mut router: RouterConfig =
+            serde_json::from_value(section).map_err(|error| error.to_string())?;
+        if !self.0.contains_key("ttl") {
+            router.ttl = router.ttl.min(router.max_ttl);
+        }
+        Ok(router)
+    }
+
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name)?.as_str()
+    }
+
+    pub(super) fn replicas(&self) -> Option<usize> {
+        self.0.get("replicas")?.as_u64()?.try_into().ok()
+    }
+}
+
+/// Returns true if an ignored parameter of this name was probably meant as a setting of ringlock.
+#[cfg(feature = "redis")]
+pub(crate) fn resembles_setting(name: &str) -> bool {
+    let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
+    let own = SETTINGS.iter().filter(|it| !COMMON_NAMES.contains(it));
+    own.chain(&["prefix"]).any(|it| plain(it) == plain(name))
+}
+
+#[doc(hidden)]
+impl Config {
+    /// Returns the settings in the URLs that the `served` topology overrides, each with its remedy.
+    pub fn overridden_url_settings(&self, served: &Topology) -> Vec<(String, &'static str)> {
+        const REMEDY: &str = "correct the URL, or change the cluster with `ringlock plan`";
+        let Some(settings) = &self.url_settings else {
+            return Vec::new();
+        };
+        let time = |name| Some(format!("{:?}", parse_duration(settings.text(name)?).ok()?));
+        let prefix = settings
+            .text("key_prefix")
+            .map(|it| format!("\"{}\"", encode_key_prefix(it)));
+        let default = RouterConfig::default().key_prefix;
+        let served_prefix = format!("\"{}\"", served.key_prefix().unwrap_or(&default));
+        let replicas = settings.replicas().map(|it| it.to_string());
+        let pairs = [
+            ("key_prefix", prefix, served_prefix, Self::KEY_PREFIX_REMEDY),
+            ("replicas", replicas, served.replicas.to_string(), REMEDY),
+            (
+                "max_ttl",
+                time("max_ttl"),
+                format!("{:?}", served.max_ttl()),
+                REMEDY,
+            ),
+            (
+                "view_lease",
+                time("view_lease"),
+                format!("{:?}", served.view_lease()),
+                REMEDY,
+            ),
+        ];
+        let overridden = pairs.into_iter().filter_map(|(name, own, served, remedy)| {
+            let own = own.filter(|own| *own != served)?;
+            Some((
+                format!("the URL sets {name} to {own}, but the cluster's value {served} applies"),
+                remedy,
+            ))
+        });
+        overridden.collect()
+    }
+
+    /// Returns how to set [`Init::Now`](crate::Init::Now) where this configuration comes from.
+    pub(crate) fn how_to_init_now(&self) -> &'static str {
+        match self.url_settings {
+            Some(_) => "the URL parameter init=now",
+            None if self.origin.file().is_some() => "init = \"now\" under [router]",
+            None => "Init::Now, by RouterBuilder::init",
+        }
+    }
+}
+
+#[cfg(all(test, feature = "redis"))]
+mod tests {
+    use crate::config::{Config, IntoConfig, RouterConfig};
+
+    #[test]
+    fn settings_mean_the_same_as_in_a_file() {
+        let list = "redis://a/1?init=never&replicas=3&key_prefix=a%26b:&ttl=1m&max_ttl=2m&view_lease=3s,\
+            unix:///s?wait=0s&db=2&max_hold=2h&retain=1s&node_timeout=80ms,\
+            redis://c?connect_timeout=9s&ttl=60s&on_data_loss=continue";
+        let file = "[router]\ninit='never'\nreplicas=3\nkey_prefix='a&b:'\nttl='1m'\nmax_ttl='2m'\n\
+            view_lease='3s'\nwait='0s'\nmax_hold='2h'\nretain='1s'\nnode_timeout='80ms'\n\
+            connect_timeout='9s'\non_data_loss='continue'";
+        let config = list.into_config().unwrap();
+        assert_eq!(config.router, file.parse::<Config>().unwrap().router);
+        let urls: Vec<&str> = config.nodes.iter().map(|node| &*node.url).collect();
+        assert_eq!(urls, ["redis://a/1", "unix:///s?db=2", "redis://c"]);
+    }
+
+    #[test]
+    fn a_prefix_may_be_empty_quoted_numeric_or_a_variable() {
+        for (written, prefix) in [
+            ("", ""),
+            ("\"\"&init=wait", ""),
+            ("'a:'", "a:"),
+            ("7", "7"),
+            ("${CARGO_PKG_NAME}/", "ringlock/"),
+        ] {
+            let config = format!("redis://a?key_prefix={written}")
+                .into_config()
+                .unwrap();
+            assert_eq!(config.router.key_prefix, prefix);
+        }
+    }
+
+    #[test]
+    fn the_parameters_of_other_clients_are_left_alone() {
+        let url = "redis://a?namespace=app&connect_timeout=0.5&ttl=300&pool_size=4";
+        let config = url.into_config().unwrap();
+        assert_eq!(config.router, RouterConfig::default());
+        assert_eq!(config.nodes[0].url, url);
+    }
+
+    #[test]
+    fn a_bad_setting_is_named() {
+        for (list, problem) in [
+            ("redis://a?on_data_loss=true", "`wait` or `continue`"),
+            ("redis://a?on_data_loss", "`wait` or `continue`"),
+            ("redis://a?on-data-loss=continue", "under [router]"),
+            (
+                "redis://a?init=wait,redis://b?init=never",
+                "contradicts an earlier init",
+            ),
+            ("redis://a?max_ttl=60", "has no unit"),
+            ("redis://a?replicas=three", "invalid replicas"),
+            (
+                "redis://a?key_prefix=?replicas=3",
+                "separate parameters with &",
+            ),
+            ("redis://:x?ttl=s3cret@a", "percent-encode"),
+        ] {
+            let error = list.into_config().unwrap_err().to_string();
+            assert!(
+                error.contains(problem) && !error.contains("s3cret"),
+                "{error}"
+            );
+        }
+    }
+}
