@@ -108,7 +108,7 @@ struct RareSettings {
     /// The minimum hold time, counted from the grant. `grace` counts from the lease's expiry.
     at_least: Duration,
     grace: Duration,
-    /// When the wait started, if that was before this key's turn.
+    /// When the wait started, if that was before this key's turn or before the router connected.
     started: Option<Instant>,
     /// How long after the start of its `acquire_many` this key's turn came.
     start_delay: Duration,
@@ -186,9 +186,26 @@ impl Acquire {
             .get_or_insert_with(|| Box::new(RareSettings::DEFAULTS))
     }
 
-    /// Validates the settings, and returns the limits of a call that began at `started`.
-    fn limits(&self, started: Instant) -> Result<Limits, Error> {
+    /// Waits until a lazy router has connected. The time counts toward the call's wait.
+    async fn await_connect(&mut self) -> Result<(), Error> {
+        let started = self.rare().started.unwrap_or_else(clock::now);
+        let node_timeout = self.leases.nodes().node_timeout(self.leases.defaults.ttl);
+        let deadline = self.retry.deadline(started, node_timeout);
+        self.rare_mut().started = self.retry.wait.and(deadline).map(|_| started);
+        let limits = Limits {
+            ttl: self.leases.defaults.ttl,
+            started,
+            deadline,
+            is_single: self.retry.is_single,
+        };
+        let connected = self.leases.connected(deadline).await;
+        connected.map_err(|error| limits.give_up(1, error))
+    }
+
+    /// Validates the settings, and returns the limits of the call.
+    fn limits(&self) -> Result<Limits, Error> {
         let rare = self.rare();
+        let started = rare.started.unwrap_or_else(clock::now);
         let (ttl, node_timeout) = self.leases.membership.read(|nodes| {
             let longest = nodes.view.max_ttl();
             // The cluster's longest ttl may be shorter now than when the router was

@@ -85,6 +85,32 @@ impl Router {
         BackgroundRuntime::start(builder.connect()).map(Self::from_runtime)
     }
 
+    /// Returns a router at once, and connects in the background; see
+    /// [`ringlock::Router::connect_lazy`](crate::Router::connect_lazy).
+    ///
+    /// # Errors
+    /// [`Error::Config`], [`Error::Thread`].
+    pub fn connect_lazy(config: impl IntoConfig) -> Result<Self, Error> {
+        Self::build_lazy(RouterBuilder::from(config.into_config()?))
+    }
+
+    /// Like [`connect_lazy`](Self::connect_lazy), with the settings of `builder`.
+    ///
+    /// # Errors
+    /// Like [`connect_lazy`](Self::connect_lazy).
+    pub fn build_lazy(builder: RouterBuilder) -> Result<Self, Error> {
+        BackgroundRuntime::start(async { builder.connect_lazy() }).map(Self::from_runtime)
+    }
+
+    /// Checks that the router can lock, for a health endpoint.
+    ///
+    /// # Errors
+    /// Like [`ringlock::Router::check_ready`](crate::Router::check_ready).
+    pub fn check_ready(&self) -> Result<(), Error> {
+        let router = self.0.router.clone();
+        self.0.run(async move { router.check_ready().await })?
+    }
+
     fn from_runtime(home: BackgroundRuntime) -> Self {
         Self(Arc::new(home))
     }

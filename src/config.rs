@@ -241,7 +241,7 @@ impl RouterConfig {
     }
 
     /// Returns the prefix of ringlock's internal Redis keys.
-    fn state_prefix(&self) -> String {
+    pub(crate) fn state_prefix(&self) -> String {
         format!("{}!", self.namespace)
     }
 
@@ -452,8 +452,7 @@ impl Config {
         self.checked_view().map(drop)
     }
 
-    /// Validates the configuration, and returns a view of its nodes that no server serves.
-    pub(crate) fn checked_view(&self) -> Result<View, ConfigError> {
+    fn check_settings(&self) -> Result<(), ConfigError> {
         let RouterConfig {
             ttl,
             max_ttl,
@@ -514,6 +513,12 @@ impl Config {
                 remedy: "must not begin with the namespace followed by !: those keys are ringlock's metadata",
             });
         }
+        Ok(())
+    }
+
+    /// Validates the configuration, and returns a view of its nodes that no server serves.
+    pub(crate) fn checked_view(&self) -> Result<View, ConfigError> {
+        self.check_settings()?;
         // Labels are left untrimmed, so that a cluster that was created with such labels keeps working.
         let mut topology = self.topology(|_| String::new());
         for node in &mut topology.nodes {

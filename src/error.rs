@@ -225,6 +225,14 @@ pub enum Error {
         /// Why each of the other nodes is unreachable.
         causes: Vec<NodeCause>,
     },
+    /// A [lazy](crate::Router::connect_lazy) router has not connected yet, or a
+    /// [readiness check](crate::Router::check_ready) has found an outage.
+    #[error("the router is not ready: {reason}")]
+    #[non_exhaustive]
+    NotReady {
+        /// What the router is waiting for.
+        reason: String,
+    },
     /// All nodes are reachable and none serves a view, but this node rejected the initialization.
     #[error(fmt = refuses_init)]
     InitRefused(#[source] NodeCause),
@@ -312,6 +320,11 @@ pub enum Error {
         "the router belongs to the process that this one was forked from: create one after the fork"
     )]
     Forked,
+    /// A [lazy](crate::Router::connect_lazy) router was created outside a tokio runtime.
+    #[error(
+        "connect_lazy needs a tokio runtime: call it inside one, or use ringlock::blocking::Router"
+    )]
+    NoRuntime,
 }
 
 /// Prints the message and its source, because a `main` that returns an error shows this form.
@@ -351,6 +364,12 @@ impl UnwindSafe for ConfigError {}
 impl RefUnwindSafe for ConfigError {}
 
 impl Error {
+    pub(crate) fn not_ready(reason: &dyn fmt::Display) -> Self {
+        Self::NotReady {
+            reason: format!("{reason:#}"),
+        }
+    }
+
     /// Returns true if the servers work, but another holder has the key or too many of the permits.
     /// That includes a wait that [timed out](Self::TimedOut) for this reason.
     #[doc(alias("is_busy", "is_locked"))]
@@ -372,6 +391,7 @@ impl Error {
             | Self::NoQuorum { .. }
             | Self::Unconfirmed { .. }
             | Self::TooSlow { .. }
+            | Self::NotReady { .. }
             | Self::Unreachable { .. } => true,
             Self::InitRefused(cause) => cause.is_transient(),
             Self::TimedOut { last, .. } => last.is_transient(),
@@ -393,6 +413,9 @@ fn gave_up(
         _ => 0,
     };
     match (*attempts, ahead) {
+        _ if matches!(last, Error::NotReady { .. }) => {
+            write!(f, "gave up after {:?}", whole_millis(*waited))?
+        }
         (0, 1..) => write!(f, "gave up after {:?}", whole_millis(*waited))?,
         _ => write!(f, "gave up after {}", AttemptSummary(*attempts, *waited))?,
     }
@@ -607,6 +630,8 @@ mod tests {
                 true,
             ),
             (Error::Forked, false),
+            (Error::NoRuntime, false),
+            (Error::not_ready(&"it is still connecting"), false),
         ];
         for (error, _) in &errors {
             match error {
@@ -642,6 +667,8 @@ mod tests {
                 | Error::Config(_)
                 | Error::Closed
                 | Error::Thread(_)
+                | Error::NoRuntime
+                | Error::NotReady { .. }
                 | Error::Forked => {}
             }
         }

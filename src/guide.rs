@@ -29,8 +29,8 @@ macro_rules! chapters {
 
 chapters! {
     alternatives assumptions benchmarks compatibility concepts configuration elections fencing
-    five_minutes kinds kubernetes locking membership observability one_server program retention
-    servers
+    five_minutes kinds kubernetes locking membership migration observability one_server program
+    retention servers
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ pub(crate) mod local_queue;
 pub(crate) mod operation;
 pub(crate) mod owner_attempt;
 pub(crate) mod readers;
+pub(crate) mod readiness;
 pub(crate) mod release;
 pub(crate) mod renewal;
 mod renewal_queue;

@@ -368,7 +368,7 @@ impl Rebalancer {
 
     /// Polls the cluster for a newer view, and returns the nodes of the newest one.
     async fn refreshed(&self) -> Result<Arc<ViewNodes>, RebalanceError> {
-        self.leases.lifecycle().check()?;
+        self.leases.connected(None).await?;
         let view_nodes = self.leases.nodes();
         let refreshed = view_nodes.refresh.poll(None);
         let refreshed = StallAwareTimeout::new(2 * STEP_TIMEOUT)

@@ -1,6 +1,8 @@
 //! The router: the client of a cluster, and the entry point for every kind of lock.
 
 pub(crate) mod builder;
+mod connector;
+mod health;
 
 use std::fmt;
 use std::sync::Arc;
@@ -99,6 +101,46 @@ impl Router {
     /// Cancel safe. The next call resumes from any state that a dropped call left on the servers.
     pub async fn connect(config: impl IntoConfig) -> Result<Self, Error> {
         RouterBuilder::from(config.into_config()?).connect().await
+    }
+
+    /// Like [`connect`](Self::connect), but returns at once and connects in the background, so that
+    /// a service can start while its servers are down.
+    ///
+    /// Until the router has connected, a call waits for up to its [`wait`](Acquire::wait), and then
+    /// fails with a [transient](Error::is_transient) error that gives the reason. A call that does not
+    /// wait, such as [`try_acquire`](Self::try_acquire), fails as soon as there is such a reason. If the
+    /// servers reject the router, for example its password, calls fail at once with the error of
+    /// `connect`. The router keeps trying in every case, until it is closed or dropped.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> ringlock::Result<()> {
+    /// # let url = "memory://a";
+    /// let router = ringlock::Router::connect_lazy(url)?;
+    /// router.scope("orders/42", async |_lease| Ok(())).await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Config`], and [`Error::NoRuntime`] outside a tokio runtime.
+    pub fn connect_lazy(config: impl IntoConfig) -> Result<Self, Error> {
+        RouterBuilder::from(config.into_config()?).connect_lazy()
+    }
+
+    /// Checks that the router has connected and that at least half of the nodes serve, for a health
+    /// endpoint. Sends one request to each node, and waits up to a node timeout for the replies.
+    ///
+    /// The check passes while a minority of the nodes is down, because the other keys can be locked.
+    ///
+    /// # Errors
+    /// [`Error::NotReady`] with the reason, the error of a [lazy](Self::connect_lazy) connect that the
+    /// servers have rejected, [`Error::Closed`] or [`Error::Forked`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    #[doc(alias("health", "is_ready", "ping"))]
+    pub async fn check_ready(&self) -> Result<(), Error> {
+        self.leases.connected(None).await?;
+        health::check(&self.leases).await
     }
 
     /// Creates a router with `nodes` in-memory nodes, for experiments and tests.
@@ -332,10 +374,11 @@ impl Router {
     /// Returns the nodes that store the lock on `key`, and their quorum size. Contacts no server.
     ///
     /// # Errors
-    /// [`Error::Key`], [`Error::Forked`].
+    /// [`Error::Key`], [`Error::Forked`], and [`Error::NotReady`] until a lazy router has connected.
     pub fn route(&self, key: impl IntoKey) -> Result<Route, Error> {
         self.check_origin()?;
         let key = self.leases.check_key(key)?;
+        self.leases.readiness.check()?;
         let view_nodes = self.leases.nodes();
         let name = |node| Arc::clone(&view_nodes.handle(node).name);
         let placement = view_nodes.view.place(&key);
@@ -461,6 +504,7 @@ impl Router {
     }
 
     /// Returns the cluster's nodes and settings, as last seen by this router. Contacts no server.
+    /// Until a lazy router has connected, these are the configured ones, without addresses.
     pub fn view(&self) -> Arc<View> {
         Arc::clone(&self.leases.nodes().view)
     }

@@ -5,7 +5,7 @@
 # Both stages use the same Debian release, because the CLI links against its C library.
 FROM rust:1-bookworm AS build
 COPY . /src
-RUN cargo install --locked --path /src --features cli --root /out
+RUN cargo install --locked --path /src --features cli,tls --root /out
 
 FROM redis:7-bookworm
 COPY --from=build /out/bin/ringlock /usr/local/bin/ringlock

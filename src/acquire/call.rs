@@ -74,11 +74,16 @@ pub(crate) struct AcquireCall<'a> {
 
 impl Acquire {
     /// Runs the acquire call to completion and records its metrics.
-    pub(super) async fn lock(self) -> Result<Guard, Error> {
+    pub(super) async fn lock(mut self) -> Result<Guard, Error> {
         // With retained leases or in-memory nodes, a call may never wait. Without this yield point,
         // a task that acquires in a loop would starve other tasks.
         coop::consume_budget().await;
         let mut metrics = CallMetrics::begin(self.leases.counters());
+        if !self.leases.readiness.is_connected() && self.key.is_ok() {
+            Box::pin(self.await_connect())
+                .await
+                .map_err(|it| metrics.failed(it))?;
+        }
         let _active = self.leases.active_calls.enter();
         // The block and the box keep the error out of this future, which every waiter has.
         let failure = {
@@ -119,7 +124,7 @@ impl Acquire {
     pub(super) fn acquire_call(&self) -> Result<AcquireCall<'_>, Error> {
         self.leases.lifecycle().check()?;
         let key = self.key.as_ref().map_err(|error| (**error).clone())?;
-        let limits = self.limits(self.rare().started.unwrap_or_else(clock::now))?;
+        let limits = self.limits()?;
         let call = self;
         Ok(AcquireCall { call, key, limits })
     }

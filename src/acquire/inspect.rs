@@ -57,7 +57,7 @@ impl Leases {
     pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<HeldKey>, Error> {
         let mut restarts = 0;
         loop {
-            self.lifecycle().check()?;
+            self.connected(None).await?;
             let view_nodes = self.nodes();
             let answers = self.ask_holders(&view_nodes, key).await?;
             let refusals = answers.refusals.clone();

@@ -58,9 +58,10 @@ impl Permits {
     ///
     /// # Errors
     /// [`Error::Key`]: the name is invalid. [`Error::NoPermits`]: the cluster has no permits
-    /// configured for this semaphore.
+    /// configured for this semaphore. [`Error::NotReady`]: a lazy router has not connected.
     pub fn limit(&self) -> Result<u16, Error> {
         let key = self.key.clone()?;
+        self.leases.readiness.check()?;
         let permits = self.leases.nodes().view.permits(&key);
         permits.ok_or(Error::NoPermits { key })
     }
@@ -241,9 +242,14 @@ impl AcquirePermit {
         permit.map_or(taken, Ok)
     }
 
-    async fn take_once(self) -> Result<PermitGuard, Error> {
+    async fn take_once(mut self) -> Result<PermitGuard, Error> {
         let leases = Arc::clone(&self.each.leases);
         let mut call = CallMetrics::begin(leases.counters());
+        if !leases.readiness.is_connected() && self.key.is_ok() {
+            Box::pin(self.each.await_connect())
+                .await
+                .map_err(|it| call.failed(it))?;
+        }
         let _active = leases.active_calls.enter();
         let won = self.contend().await;
         let (guards, started) = won.map_err(|error| call.failed(error))?;

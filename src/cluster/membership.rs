@@ -21,8 +21,8 @@ use crate::telemetry::stats::Counters;
 /// Dropping the `Membership` aborts the reconciler and closes every node.
 pub(crate) struct Membership {
     registry: Arc<NodeRegistry>,
-    /// The settings with which the router has connected.
-    pub(crate) options: ConnectOptions,
+    /// The settings with which the router connects, or has connected.
+    pub(crate) options: ArcSwap<ConnectOptions>,
     /// Read by every call on every thread. `ArcSwap` keeps readers from contending on a cache line.
     current: ArcSwap<ViewNodes>,
     /// Held while the view is switched.
@@ -35,20 +35,19 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// Creates a membership with `nodes` as its current view. `on_change` is called after each
-    /// switch to a newer view, and must not block.
+    /// Creates the membership of a router that has not connected. It has the `configured` view, but
+    /// no nodes. `on_change` is called after each switch to a newer view, and must not block.
     pub(crate) fn new(
-        nodes: ViewNodes,
+        configured: View,
         options: ConnectOptions,
         registry: Arc<NodeRegistry>,
         counters: Arc<Counters>,
         on_change: impl Fn() + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let view = &nodes.view;
-        counters.meter.moved(view.id(), view.next().is_some());
+        let nodes = ViewNodes::new(Arc::new(configured), Vec::new(), Arc::default());
         Arc::new(Self {
             registry,
-            options,
+            options: ArcSwap::from_pointee(options),
             current: ArcSwap::from_pointee(nodes),
             switching: Mutex::default(),
             counters,
@@ -56,6 +55,14 @@ impl Membership {
             reconciler: Mutex::default(),
             origin: ProcessOrigin::current(),
         })
+    }
+
+    /// Installs the view that the connect has found.
+    pub(crate) fn set_connected(&self, nodes: ViewNodes, options: ConnectOptions) {
+        let view = &nodes.view;
+        self.counters.meter.moved(view.id(), view.next().is_some());
+        self.options.store(Arc::new(options));
+        self.current.store(Arc::new(nodes));
     }
 
     /// Returns the nodes of the current view.

@@ -62,6 +62,10 @@ type ProgressCallback = dyn Fn(&ConnectProgress) + Send + Sync;
 #[derive(Clone, Default)]
 pub(crate) struct Listener {
     callback: Option<Arc<ProgressCallback>>,
+    /// Like `callback`, but does not replace the notices.
+    observer: Option<Arc<ProgressCallback>>,
+    /// Whether unreachable nodes have been logged.
+    is_outage_reported: Arc<AtomicBool>,
     /// Whether the start of the wait has been reported, so that retries do not report it again.
     is_reported: Arc<AtomicBool>,
     /// How this process can be told to skip the wait of a first start.
@@ -91,8 +95,15 @@ impl Listener {
         }
     }
 
+    pub(crate) fn set_observer(
+        &mut self,
+        observer: impl Fn(&ConnectProgress) + Send + Sync + 'static,
+    ) {
+        self.observer = Some(Arc::new(observer));
+    }
+
     pub(crate) fn report(&self, progress: &ConnectProgress) {
-        if let Some(hear) = &self.callback {
+        for hear in self.observer.iter().chain(&self.callback) {
             hear(progress);
         }
     }
@@ -127,8 +138,11 @@ impl Listener {
         }
     }
 
-    /// Logs that connecting is held up by unreachable nodes.
+    /// Logs that connecting is held up by unreachable nodes, once.
     pub(crate) fn report_unreachable(&self, causes: &[NodeCause]) {
+        if self.is_outage_reported.swap(true, Ordering::Relaxed) {
+            return;
+        }
         let causes = Causes(causes);
         events::nodes_awaited(&causes);
         if self.callback.is_none() {

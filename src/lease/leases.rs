@@ -1,18 +1,20 @@
 //! The state that all leases of one router share.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use crate::clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
+use crate::config::RouterConfig;
 use crate::config::retain::RetainRules;
 use crate::error::Error;
 use crate::lease::active_calls::ActiveCalls;
 use crate::lease::context::LeaseContext;
 use crate::lease::local_queue::LocalQueue;
 use crate::lease::readers::SharedKeys;
+use crate::lease::readiness::Readiness;
 use crate::lease::retained::idle::IdleLeases;
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
@@ -31,6 +33,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// and its guards own it. Dropping it ends the router's tasks and closes its nodes.
 pub(crate) struct Leases {
     pub(crate) membership: Arc<Membership>,
+    pub(crate) readiness: Arc<Readiness>,
     pub(crate) queues: Arc<LocalQueue<Lease>>,
     pub(crate) context: Arc<LeaseContext>,
     pub(crate) idle: Arc<IdleLeases>,
@@ -41,8 +44,10 @@ pub(crate) struct Leases {
     /// The default holder label, which most tokens share.
     pub(crate) token_label: Striped<Arc<TokenLabel>>,
     /// A forbidden prefix: with the key prefix prepended, a key that starts with it would name
-    /// ringlock's own state.
-    reserved: Option<String>,
+    /// ringlock's own state. Set when the router has connected, and knows its key prefix.
+    reserved: OnceLock<Option<String>>,
+    /// The forbidden prefix until then, when the key prefix may turn out to be empty.
+    state_prefix: String,
 }
 
 /// The default settings of an acquire.
@@ -63,7 +68,7 @@ impl Leases {
         membership: Arc<Membership>,
         context: Arc<LeaseContext>,
         defaults: Defaults,
-        reserved: Option<String>,
+        config: &RouterConfig,
     ) -> Arc<Self> {
         let queues = LocalQueue::new(Arc::clone(&context.counters));
         let leases = Arc::new(Self {
@@ -78,7 +83,11 @@ impl Leases {
                 Arc::new(TokenLabel::new(defaults.label.clone(), None))
             }),
             defaults,
-            reserved,
+            readiness: Arc::new(Readiness::new(config.connect_timeout)),
+            reserved: OnceLock::new(),
+            state_prefix: config
+                .reserved_keys()
+                .unwrap_or_else(|| config.state_prefix()),
         });
         let weak = Arc::downgrade(&leases);
         let timers = Arc::clone(&context.scheduler).run(Arc::clone(&context.counters));
@@ -90,6 +99,17 @@ impl Leases {
             }
         });
         leases
+    }
+
+    /// Lets calls proceed. Keys that start with `reserved` are refused.
+    pub(crate) fn set_connected(&self, reserved: Option<String>) {
+        self.reserved.get_or_init(|| reserved);
+        self.readiness.set_connected();
+    }
+
+    /// Waits until the router has connected; see [`Readiness::wait`].
+    pub(crate) async fn connected(&self, deadline: Option<Instant>) -> Result<(), Error> {
+        self.readiness.wait(self.lifecycle(), deadline).await
     }
 
     /// Returns the nodes of the current view.
@@ -108,7 +128,10 @@ impl Leases {
 
     pub(crate) fn check_key(&self, key: impl IntoKey) -> Result<Key, KeyError> {
         let key = key.into_key()?;
-        if let Some(reserved) = &self.reserved
+        if let Some(reserved) = self
+            .reserved
+            .get()
+            .map_or(Some(&self.state_prefix), Option::as_ref)
             && key.as_bytes().starts_with(reserved.as_bytes())
         {
             let (key, reserved) = (key.to_string(), reserved.clone());
@@ -148,6 +171,7 @@ impl Leases {
 
     /// Wakes every waiting call: the router is closed.
     fn wake_all(&self) {
+        self.readiness.wake_all();
         self.queues.close();
         self.nodes().view_changed.notify_waiters();
     }
@@ -170,11 +194,19 @@ impl Drop for Leases {
     fn drop(&mut self) {
         if self.lifecycle().origin.is_forked_child() {
             // A forked child must not clean up its copies of the parent's state.
-            std::mem::forget((Arc::clone(&self.queues), Arc::clone(&self.context)));
+            std::mem::forget((
+                Arc::clone(&self.queues),
+                Arc::clone(&self.readiness),
+                Arc::clone(&self.context),
+            ));
             return;
         }
         self.queues.end_all_idle();
         self.context.scheduler.close();
+        if !self.readiness.is_connected() {
+            // Ends a connect in the background.
+            self.shut();
+        }
     }
 }
 

@@ -239,6 +239,7 @@ impl Rebalancer {
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<Assessment, RebalanceError> {
         let changes = supported_changes(changes)?;
+        self.leases.connected(None).await?;
         let first_known = Arc::clone(&self.leases.nodes().view);
         // The refresh may fail because too few nodes are left.
         let _ = self.refreshed().await;
@@ -253,7 +254,7 @@ impl Rebalancer {
                 continue;
             }
             others = NonMembers::new(&view_nodes.view, &snapshot, registry, true);
-            if !membership.options.is_for_force {
+            if !membership.options.load().is_for_force {
                 // T10 applied when this router connected, but C11 applies to every force.
                 others = others.best_effort();
             }
@@ -298,7 +299,7 @@ impl Rebalancer {
         }
         let foreign = snapshot.foreign_views(&before, Some(&outside)).await?;
         let statuses = left.iter().filter_map(|it| snapshot.status(&it.name));
-        let configured = &membership.options.topology;
+        let configured = &membership.options.load_full().topology;
         Ok(Assessment {
             goal: goal(
                 &before, topology, &changes, configured, &foreign, &abandoned,

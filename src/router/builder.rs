@@ -4,26 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::acquire::clean_label;
-use crate::cluster::config_check;
-use crate::cluster::connect;
-use crate::cluster::membership::Membership;
-use crate::cluster::nodes::ViewNodes;
+use tokio::runtime::Handle;
+
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::progress::{ConnectProgress, Listener};
-use crate::cluster::reconciler;
-use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
-use crate::config::retain::RetainRules;
 use crate::config::{Config, ConfigError, Init, NodeConfig, OnDataLoss, first_duplicate};
 use crate::error::Error;
-use crate::lease::context::LeaseContext;
-use crate::lease::leases::{Defaults, Leases};
 use crate::node::{MemoryNode, Node};
-use crate::proto::lease::Ttl;
 use crate::proto::membership::topology::Override;
 use crate::proto::membership::view::View;
 use crate::router::Router;
+use crate::router::connector::Connector;
 
 /// A builder for configuring and connecting a [`Router`].
 #[derive(Debug, Default)]
@@ -212,25 +204,32 @@ impl RouterBuilder {
     /// # Cancel safety
     /// Like [`Router::connect`].
     pub async fn connect(self) -> Result<Router, Error> {
-        let (config, options, registry) = self.into_parts()?;
-        establish(&config, options, registry).await
+        let (mut connector, router) = self.into_parts()?;
+        connector.connect().await?;
+        Ok(router)
     }
 
-    /// Gives the warnings of a connect about an outdated configuration (D12), but neither
-    /// bootstraps a cluster nor starts a router.
+    /// Returns a router at once, and connects in the background; see [`Router::connect_lazy`].
+    ///
+    /// # Errors
+    /// Like [`Router::connect_lazy`].
+    pub fn connect_lazy(self) -> Result<Router, Error> {
+        Handle::try_current().map_err(|_| Error::NoRuntime)?;
+        let (connector, router) = self.into_parts()?;
+        connector.spawn(&router.leases);
+        Ok(router)
+    }
+
+    /// Gives the warnings of a connect about an outdated configuration (D12), but does not
+    /// bootstrap a cluster.
     #[doc(hidden)]
     pub async fn report_differences(self) -> Result<(), Error> {
-        let (config, mut options, registry) = self.into_parts()?;
-        let _closing = CloseOnDrop(Some(Arc::clone(&registry)));
-        let init = std::mem::replace(&mut options.init, Init::Never);
-        let (view, _) = connect::establish(&mut options, &registry).await?;
-        options.init = init;
-        config_check::report(&config, &options, &view, &registry);
-        Ok(())
+        let (connector, _router) = self.into_parts()?;
+        connector.report_differences().await
     }
 
-    /// Checks the configuration and creates its nodes.
-    fn into_parts(self) -> Result<(Config, ConnectOptions, Arc<NodeRegistry>), Error> {
+    /// Checks the configuration and creates a router that has not connected.
+    fn into_parts(self) -> Result<(Connector, Router), Error> {
         let Self {
             config,
             given,
@@ -248,7 +247,7 @@ impl RouterBuilder {
             )
             .into());
         }
-        config.check()?;
+        let configured = config.checked_view()?;
         let registry = NodeRegistry::new(&config, given)?;
         let addresses: BTreeMap<_, _> = registry
             .seeds()
@@ -275,69 +274,7 @@ impl RouterBuilder {
             awaits_slow_nodes: false,
             is_for_force: config.force_on_data_loss.is_some(),
         };
-        Ok((config, options, Arc::new(registry)))
+        let (connector, leases) = Connector::new(config, configured, options, registry)?;
+        Ok((connector, Router { leases }))
     }
-}
-
-/// Finds the view that the cluster serves, and starts the router's tasks.
-async fn establish(
-    config: &Config,
-    mut options: ConnectOptions,
-    registry: Arc<NodeRegistry>,
-) -> Result<Router, Error> {
-    // Close the nodes if this future fails or is dropped before a router owns them.
-    let closing = CloseOnDrop(Some(Arc::clone(&registry)));
-    let (view, handles) = connect::establish(&mut options, &registry).await?;
-    config_check::report(&config, &options, &view, &registry);
-    let reserved = config
-        .router
-        .clone()
-        .key_prefix(registry.key_prefix())
-        .reserved_keys();
-    let context = Arc::new(LeaseContext::default());
-    let nodes = ViewNodes::new(Arc::new(view), handles, Arc::new(RefreshSignal::default()))
-        .with_node_timeout(config.router.node_timeout);
-    let label = match &config.router.label {
-        Some(label) => clean_label(label),
-        None => clean_label(&host_and_pid()),
-    };
-    closing.disarm();
-    let scheduler = Arc::clone(&context.scheduler);
-    let counters = Arc::clone(&context.counters);
-    let membership = Membership::new(nodes, options.clone(), registry, counters, move || {
-        scheduler.on_view_change()
-    });
-    let defaults = Defaults {
-        ttl: Ttl::new(config.router.ttl, config.router.max_ttl).map_err(ConfigError::Ttl)?,
-        wait: config.router.wait,
-        max_hold: config.router.max_hold,
-        max_local_handoffs: config.router.local_handoffs(),
-        retain: RetainRules::from_config(config)?,
-        label,
-    };
-    let leases = Leases::start(Arc::clone(&membership), context, defaults, reserved);
-    reconciler::start(&membership, options);
-    Ok(Router { leases })
-}
-
-/// Closes the nodes if no router takes ownership.
-struct CloseOnDrop(Option<Arc<NodeRegistry>>);
-
-impl CloseOnDrop {
-    fn disarm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for CloseOnDrop {
-    fn drop(&mut self) {
-        if let Some(registry) = &self.0 {
-            registry.close();
-        }
-    }
-}
-
-fn host_and_pid() -> String {
-    let host = gethostname::gethostname();
-    format!("{}:{}", host.to_string_lossy(), std::process::id())
 }

@@ -247,6 +247,15 @@ pub(crate) fn nodes_awaited(causes: &impl fmt::Display) {
     warn!(target: VIEW, event = "nodes_awaited", causes = %Plain(causes), "waiting for nodes that do not answer");
 }
 
+/// A connect in the background has failed, and will be repeated.
+pub(crate) fn connect_failed(error: &Error) {
+    warn!(target: VIEW, event = "connect_failed", error = %Plain(error), "cannot connect to the cluster: retrying");
+    notice::print_without_subscriber(&format_args!(
+        "cannot connect, and will retry: {}",
+        Plain(error)
+    ));
+}
+
 /// A new cluster has its first view.
 pub(crate) fn first_start(view: ViewId, adopted: usize, nodes: usize) {
     info!(target: VIEW, event = "first_start", %view, adopted, nodes, "bootstrapped");

@@ -933,3 +933,19 @@ async fn routers_that_are_configured_differently() {
         prompt(cluster.router(1)).await;
     }
 }
+
+#[tokio::test]
+async fn long_times_lead_to_the_right_call_even_from_main() {
+    let router = Router::in_memory(1).await.unwrap();
+    let long = Duration::from_secs(300);
+    let error = router.acquire("job").ttl(long).await.unwrap_err();
+    assert!(
+        format!("{error:?}").contains("`scope` or `keep_alive`"),
+        "{error:?}"
+    );
+    let error = router.acquire("job").at_least(long).await.unwrap_err();
+    assert!(
+        matches!(error, Error::Ttl(TtlError::MinHoldTooLong { .. })),
+        "{error:?}"
+    );
+}

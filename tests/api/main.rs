@@ -25,6 +25,7 @@ mod free_keys;
 mod guards;
 mod handing_over;
 mod inspection;
+mod lazy_connect;
 mod leases;
 mod lock;
 mod many;

@@ -719,3 +719,21 @@ async fn a_stream_hands_out_no_lease_during_a_shutdown() {
         "{report:?}"
     );
 }
+
+#[tokio::test]
+async fn acquire_all_stops_after_its_attempts_and_frees_the_other_keys() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let (holder, caller) = (cluster.router(1).await, cluster.router(1).await);
+    let _held = holder.acquire("b").await.unwrap();
+    let error = caller
+        .acquire_all(["a", "b"])
+        .attempts(3)
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(error, Error::TimedOut { attempts: 3, .. }) && error.is_contention(),
+        "{error:?}"
+    );
+    assert!(caller.drained().await);
+    assert_eq!(cluster.locked(), ["b"]);
+}

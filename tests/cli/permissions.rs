@@ -3,12 +3,12 @@
 use std::io::Write;
 
 use crate::testbed::{TOKEN, Testbed};
-use ringlock_test_support::{RedisServer, least_user, operators_rights};
+use ringlock_test_support::{RedisServer, least_user, operators_rights, queue_rights};
 
 /// The routers' rights are enough for every command that looks at no lock.
 #[test]
 fn most_commands_need_no_more_than_routers() {
-    let user = least_user("s3cret");
+    let user = [least_user("s3cret"), queue_rights()].concat();
     let arguments: Vec<&str> = user.iter().map(String::as_str).collect();
     let (server, port) = RedisServer::start_on_tcp(&arguments);
     let testbed = Testbed::from_servers(vec![server], 1);
@@ -47,7 +47,7 @@ fn most_commands_need_no_more_than_routers() {
 /// every right is necessary.
 #[test]
 fn as_the_guide_has_them() {
-    let user = least_user("s3cret");
+    let user = [least_user("s3cret"), queue_rights()].concat();
     let mut arguments = vec!["--appendonly", "yes", "--appendfsync", "always"];
     arguments.extend(user.iter().map(String::as_str));
     let (server, port) = RedisServer::start_on_tcp(&arguments);
@@ -97,4 +97,44 @@ fn as_the_guide_has_them() {
         );
         server.set_user("ringlock", &[&format!("+{right}")]);
     }
+}
+
+#[test]
+fn doctor_names_the_rights_that_wait_queues_need() {
+    let (server, port) = RedisServer::start_on_tcp(&[]);
+    let testbed = Testbed::from_servers(vec![server], 1);
+    let server = &testbed.servers[0];
+    server.set_user("app", &["on", ">pw", "~*", "resetchannels", "+@all"]);
+    testbed.configure(&[format!("redis://app:pw@127.0.0.1:{port}")], 1, "");
+    let (doctor, _) = testbed.both(&["doctor"], 0);
+    let (_, advice) = doctor.split_once("ACL SETUSER app ").expect(&doctor);
+    server.set_user(
+        "app",
+        &advice
+            .lines()
+            .next()
+            .unwrap()
+            .split(' ')
+            .collect::<Vec<_>>(),
+    );
+    assert!(!testbed.both(&["doctor"], 0).0.contains("cannot queue"));
+}
+
+#[test]
+fn a_user_with_one_key_prefix_is_told_to_set_the_namespace() {
+    let (server, port) = RedisServer::start_on_tcp(&[]);
+    server.set_user("app", &["on", ">pw", "~app:*", "&*", "+@all"]);
+    let testbed = Testbed::from_servers(vec![server], 1);
+    let urls = [format!("redis://app:pw@127.0.0.1:{port}")];
+    testbed.configure(&urls, 1, "key_prefix = 'app:lock:'");
+    for command in [&["doctor"][..], &["exec", "job", "--", "true"]] {
+        let run = testbed.run(command);
+        assert!(format!("{run:?}").contains("namespace"), "{run:?}");
+    }
+    testbed.configure(
+        &urls,
+        1,
+        "key_prefix = 'app:lock:'\nnamespace = 'app:ringlock'",
+    );
+    testbed.init();
 }

@@ -20,9 +20,11 @@ mod evictions;
 #[cfg(feature = "redis-1")]
 mod fenced;
 #[cfg(feature = "cli")]
+mod guide_code;
 mod hostile;
 mod identity;
 mod interop;
+mod migration;
 mod read_storm;
 mod refusals;
 mod sentinel;

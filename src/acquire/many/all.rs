@@ -169,9 +169,15 @@ impl AcquireAll {
         flatten_fallible(self.with(work).await)
     }
 
-    async fn take(self) -> Result<GuardSet, Error> {
+    async fn take(mut self) -> Result<GuardSet, Error> {
         let leases = Arc::clone(&self.each.leases);
         let mut call = CallMetrics::begin(leases.counters());
+        if !leases.readiness.is_connected() && self.keys.as_ref().is_ok_and(|keys| !keys.is_empty())
+        {
+            Box::pin(self.each.await_connect())
+                .await
+                .map_err(|it| call.failed(it))?;
+        }
         // Count the call twice: waiting for a key suspends one count, but other keys stay locked.
         let _active = [(); 2].map(|()| leases.active_calls.enter());
         let life = leases.lifecycle().check();
@@ -185,7 +191,7 @@ impl AcquireAll {
             let allowed = self.each.check_shared(key);
             allowed.map_err(|error| call.failed(error))?;
         }
-        let limits = self.each.limits(clock::now());
+        let limits = self.each.limits();
         let acquire_call = AcquireAllCall {
             limits: limits.map_err(|error| call.failed(error))?,
             reader: self.each.clone().shared(),

@@ -58,7 +58,7 @@ impl AcquirePermit {
     pub(super) async fn contend(self) -> Result<(Vec<Guard>, Instant), Error> {
         self.each.leases.lifecycle().check()?;
         let semaphore = self.key?;
-        let limits = self.each.limits(clock::now())?;
+        let limits = self.each.limits()?;
         let acquire_call = AcquirePermitCall {
             each: self.each,
             semaphore,

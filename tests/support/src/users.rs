@@ -6,10 +6,11 @@ pub(crate) const RESTRICTED_PASSWORD: &str = "least";
 /// The password of the default user.
 pub(crate) const DEFAULT_PASSWORD: &str = "default";
 
-/// Returns the server arguments that define the guide's least-privileged user.
+/// Returns the server arguments that define the guide's user, without the optional [`queue_rights`].
 pub fn least_user(password: &str) -> Vec<String> {
     let rules = guides_rules().remove(0);
-    let words = rules.into_iter();
+    let optional = queue_rights();
+    let words = rules.into_iter().filter(|rule| !optional.contains(rule));
     let words = words.map(|word| word.replace("PASSWORD", password));
     std::iter::once("--user".into()).chain(words).collect()
 }

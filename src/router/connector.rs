@@ -1,0 +1,158 @@
+//! Connects a router to its cluster, for a waiting caller or in the background.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use crate::acquire::clean_label;
+use crate::clock;
+use crate::cluster::membership::Membership;
+use crate::cluster::nodes::ViewNodes;
+use crate::cluster::options::ConnectOptions;
+use crate::cluster::registry::NodeRegistry;
+use crate::cluster::{config_check, connect, reconciler};
+use crate::config::retain::RetainRules;
+use crate::config::{Config, ConfigError, Init};
+use crate::error::Error;
+use crate::lease::context::LeaseContext;
+use crate::lease::leases::{Defaults, Leases};
+use crate::proto::lease::Ttl;
+use crate::proto::membership::view::View;
+use crate::runtime::task;
+use crate::telemetry::events;
+
+/// The minimum time between the starts of two connects in the background.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The connect of one router.
+pub(super) struct Connector {
+    config: Config,
+    options: ConnectOptions,
+    registry: Arc<NodeRegistry>,
+    /// Weak, so that dropping the router closes its nodes.
+    leases: Weak<Leases>,
+}
+
+impl Connector {
+    /// Creates the state of a router with the `configured` view, and its connector.
+    pub(super) fn new(
+        config: Config,
+        configured: View,
+        options: ConnectOptions,
+        registry: NodeRegistry,
+    ) -> Result<(Self, Arc<Leases>), Error> {
+        let (registry, context) = (Arc::new(registry), Arc::new(LeaseContext::default()));
+        let (scheduler, counters) = (
+            Arc::clone(&context.scheduler),
+            Arc::clone(&context.counters),
+        );
+        let membership = Membership::new(
+            configured,
+            options.clone(),
+            Arc::clone(&registry),
+            counters,
+            move || scheduler.on_view_change(),
+        );
+        let leases = Leases::start(membership, context, defaults(&config)?, &config.router);
+        let connector = Self {
+            config,
+            options,
+            registry,
+            leases: Arc::downgrade(&leases),
+        };
+        Ok((connector, leases))
+    }
+
+    /// Finds the view that the cluster serves, and lets the router use it. May be repeated after an
+    /// error.
+    pub(super) async fn connect(&mut self) -> Result<(), Error> {
+        let Self {
+            config,
+            options,
+            registry,
+            leases,
+        } = self;
+        let (view, handles) = connect::establish(options, registry).await?;
+        config_check::report(config, options, &view, registry);
+        let leases = leases.upgrade().ok_or(Error::Closed)?;
+        let nodes = ViewNodes::new(Arc::new(view), handles, Arc::default())
+            .with_node_timeout(config.router.node_timeout);
+        leases.membership.set_connected(nodes, options.clone());
+        reconciler::start(&leases.membership, options.clone());
+        let in_effect = config.router.clone().key_prefix(registry.key_prefix());
+        leases.set_connected(in_effect.reserved_keys());
+        Ok(())
+    }
+
+    /// Repeats the connect in a task, until it succeeds or the router is closed.
+    pub(super) fn spawn(mut self, leases: &Leases) {
+        let (readiness, context) = (Arc::clone(&leases.readiness), Arc::clone(&leases.context));
+        let observer = Arc::clone(&readiness);
+        self.options
+            .listener
+            .set_observer(move |progress| observer.set_obstacle(Error::not_ready(progress)));
+        let work = async move {
+            tokio::select! {
+                biased;
+                () = readiness.closed(&context.lifecycle) => {}
+                () = self.retry(|error| readiness.set_obstacle(error)) => {}
+            }
+        };
+        task::spawn(work, || ());
+    }
+
+    async fn retry(&mut self, on_error: impl Fn(Error)) {
+        let mut logged = None;
+        loop {
+            let started = clock::now();
+            let Err(error) = self.connect().await else {
+                return;
+            };
+            let kind = std::mem::discriminant(&error);
+            if logged.replace(kind) != Some(kind) {
+                events::connect_failed(&error);
+            }
+            on_error(if is_outage(&error) {
+                Error::not_ready(&error)
+            } else {
+                error
+            });
+            clock::sleep_until(started + RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Gives the warnings of a connect, without a bootstrap.
+    pub(super) async fn report_differences(mut self) -> Result<(), Error> {
+        let init = std::mem::replace(&mut self.options.init, Init::Never);
+        let (view, _) = connect::establish(&mut self.options, &self.registry).await?;
+        self.options.init = init;
+        config_check::report(&self.config, &self.options, &view, &self.registry);
+        Ok(())
+    }
+}
+
+/// Returns true if calls should wait for `error` to pass, as for a failover or for another process
+/// to initialize the cluster.
+fn is_outage(error: &Error) -> bool {
+    match error {
+        Error::Uninitialised { .. } => true,
+        Error::Node(cause) => cause.is_replica() || cause.is_transient(),
+        _ => error.is_transient(),
+    }
+}
+
+fn defaults(config: &Config) -> Result<Defaults, ConfigError> {
+    let router = &config.router;
+    Ok(Defaults {
+        ttl: Ttl::new(router.ttl, router.max_ttl).map_err(ConfigError::Ttl)?,
+        wait: router.wait,
+        max_hold: router.max_hold,
+        max_local_handoffs: router.local_handoffs(),
+        retain: RetainRules::from_config(config)?,
+        label: clean_label(&router.label.clone().unwrap_or_else(host_and_pid)),
+    })
+}
+
+fn host_and_pid() -> String {
+    let host = gethostname::gethostname();
+    format!("{}:{}", host.to_string_lossy(), std::process::id())
+}

@@ -1,0 +1,62 @@
+//! Locks that share their key prefix with other clients and with application data.
+
+use crate::testbed::{TOKEN, Testbed};
+
+fn cluster(nodes: usize, replicas: usize, prefix: &str) -> Testbed {
+    let testbed = Testbed::new(nodes, replicas);
+    testbed.configure(
+        &testbed.urls(),
+        replicas,
+        &format!("key_prefix = {prefix:?}"),
+    );
+    testbed
+}
+
+#[test]
+fn a_layout_that_does_not_exclude_other_clients_gets_a_warning() {
+    const WARNING: &str = "do not exclude each other";
+    for (nodes, replicas, prefix, is_due) in [
+        (1, 1, "", false),
+        (3, 3, "", false),
+        (3, 1, "", true),
+        (3, 1, "a:", false),
+    ] {
+        let testbed = cluster(nodes, replicas, prefix);
+        for command in [&["doctor"][..], &["exec", "job", "--", "true"], &["doctor"]] {
+            let run = testbed.run(command);
+            assert_eq!(run.code, 0, "{run:?}");
+            assert_eq!(format!("{run:?}").contains(WARNING), is_due, "{run:?}");
+        }
+        if replicas == 3 {
+            let run = testbed.run(&["plan", "replicas", "1"]);
+            assert!(run.stderr.contains(WARNING), "{run:?}");
+        }
+    }
+}
+
+#[test]
+fn application_data_is_neither_listed_nor_released() {
+    let testbed = cluster(1, 1, "");
+    testbed.init();
+    let mut client = testbed.servers[0].client();
+    let digest = &TOKEN[..32];
+    redis::pipe()
+        .set("balance", 100)
+        .set_ex("cache", "page", 600)
+        .set_ex("digest", digest, 600)
+        .zadd("index", digest, 1_u64 << 50)
+        .set_ex("job", TOKEN, 600)
+        .exec(&mut client)
+        .unwrap();
+    let run = testbed.run(&["locks", "--limit", "1", "-o", "name"]);
+    assert_eq!((run.code, &*run.stdout), (0, "job\n"), "{run:?}");
+    for key in ["balance", "cache", "digest", "index", "job"] {
+        let run = testbed.run(&["release", key, "--force"]);
+        let exists: bool = redis::Cmd::exists(key).query(&mut client).unwrap();
+        assert_eq!(
+            (run.code == 0, !exists),
+            (key == "job", key == "job"),
+            "{run:?}"
+        );
+    }
+}
