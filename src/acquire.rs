@@ -278,6 +278,9 @@ impl Acquire {
     /// replaces the deadline and the wait for a notification, and the call does not join the FIFO
     /// queue of waiting processes. Each pause is a random fraction of a limit that doubles from 8
     /// to 256 ms, unless [`retry_delay`](Self::retry_delay) sets it.
+    ///
+    /// Behind another caller of this router, the call waits for as long as its attempts could take: about
+    /// 1.3 s each at the default settings. For a precise limit, use [`wait`](Self::wait).
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.retry.attempts = Some(attempts.max(1));
         self.retry.is_single = false;

@@ -99,6 +99,9 @@ pub struct Config {
     /// Whether `nodes` are only seed addresses, and any topology of their cluster is accepted.
     #[serde(skip)]
     pub(crate) only_seeds: bool,
+    /// The replicas that a builder requires of a cluster that it knows only by URLs.
+    #[serde(skip)]
+    pub(crate) min_replicas: usize,
     /// The settings in the URLs, if the configuration is a list of URLs.
     #[serde(skip)]
     pub(crate) url_settings: Option<UrlSettings>,

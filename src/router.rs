@@ -126,8 +126,8 @@ impl Router {
         RouterBuilder::from(config.into_config()?).connect_lazy()
     }
 
-    /// Checks that the router has connected and that at least half of the nodes serve, for a health
-    /// endpoint. Sends one request to each node, and waits up to a node timeout for the replies.
+    /// Checks that the router has connected and that at least half of the nodes serve and accept writes,
+    /// for a health endpoint. Opens a connection to each node, and waits up to a node timeout.
     ///
     /// The check passes while a minority of the nodes is down, because the other keys can be locked.
     ///

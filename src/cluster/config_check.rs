@@ -131,6 +131,24 @@ pub(crate) fn report_override(stored: &View, started: &View) {
     }
 }
 
+/// Refuses fewer replicas than the code has set for a list of URLs, which is not otherwise compared.
+pub(crate) fn check_min_replicas(config: &Config, view: &View) -> Result<(), Error> {
+    let (required, served) = (
+        config.min_replicas,
+        view.next().unwrap_or(view.topology()).replicas,
+    );
+    if config.url_settings.is_none() || served >= required {
+        return Ok(());
+    }
+    Err(Error::LessSafe {
+        serving: view.id(),
+        differences: format!("replicas is {served} in the cluster and {required} in the code"),
+        remedy: format!(
+            "run `ringlock plan replicas {required} --out plan.json`, then `ringlock apply plan.json`"
+        ),
+    })
+}
+
 /// Warns about the differences that the router accepts.
 pub(crate) fn report(
     config: &Config,
@@ -140,8 +158,8 @@ pub(crate) fn report(
 ) {
     let (seeds, prefix) = (registry.seeds(), registry.key_prefix());
     let target = view.next().unwrap_or(view.topology());
-    for (problem, remedy) in config.overridden_url_settings(target) {
-        events::url_setting_overridden(view.id(), &problem, remedy);
+    for (problem, remedy) in config.url_setting_problems(target) {
+        events::url_setting_problem(view.id(), &problem, remedy);
     }
     if prefix.is_empty()
         && let Some((problem, remedy)) = Config::key_sharing_problem(target)

@@ -81,11 +81,13 @@ impl Config {
                 problem,
             };
             let url = settings.take_from(&url).map_err(invalid)?;
-            config.router = settings.router().map_err(invalid)?;
+
             let name = name(&url).map_err(invalid)?;
             config.nodes.push(NodeConfig::new(name, url));
         }
-        config.url_settings = Some(settings);
+        settings.apply_to(&mut config);
+        #[cfg(feature = "redis")]
+        check_tls_parameters(&config.nodes)?;
         Ok(config)
     }
 
@@ -94,6 +96,21 @@ impl Config {
     pub fn of_addresses(list: &str, named_by: &str) -> Result<Self, ConfigError> {
         Self::from_addresses(list, named_by)
     }
+}
+
+/// Refuses a list in which only some URLs ask for TLS by a parameter. Unlike a setting, it does not
+/// apply to the others, whose passwords would be sent unencrypted.
+#[cfg(feature = "redis")]
+fn check_tls_parameters(nodes: &[NodeConfig]) -> Result<(), ConfigError> {
+    use super::node_url::{NodeUrl, asks_for_tls};
+
+    let url = |node: &NodeConfig| expand_variables(&node.url).unwrap_or_default();
+    let is_plain =
+        |node: &&NodeConfig| NodeUrl::parse(&url(node)).is_ok_and(|it| it.is_unencrypted());
+    match nodes.iter().find(is_plain) {
+Some(plain) if nodes.iter().any(|it| asks_for_tls(&url(it))) => Err(ConfigError::Url { node: plain.name.clone(),
+problem: "lacks the TLS parameter of another url in the list: instead write rediss:// for each server that uses TLS".into() }),
+_ => Ok(()), }
 }
 
 /// Derives a node's name from its URL: the address without the scheme or credentials.

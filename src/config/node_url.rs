@@ -13,8 +13,8 @@ use std::path::PathBuf;
 
 pub(crate) use self::authority::{Endpoint, Login};
 use self::authority::{decoded, endpoint, login, split_login};
-pub(crate) use self::query::ignored_fields;
-use self::query::{Fields, asks_for_tls, check_protocol, is_word};
+use self::query::{Fields, check_protocol, is_word};
+pub(crate) use self::query::{asks_for_tls, ignored_fields};
 use self::socket::{printed, socket_path};
 
 /// The default port of a server.
@@ -210,6 +210,16 @@ impl NodeUrl {
             login: own.map_or(Ok(None), login)?,
             database,
         })
+    }
+
+    /// Returns true for a network address without TLS.
+    pub(crate) fn is_unencrypted(&self) -> bool {
+        match self.location {
+            ServerLocation::Host { is_tls, .. }
+            | ServerLocation::Service { is_tls, .. }
+            | ServerLocation::Slot { is_tls, .. } => !is_tls,
+            ServerLocation::Socket(_) => false,
+        }
     }
 
     /// Returns true if both URLs name the same database on the same server. One common sentinel or
@@ -552,7 +562,7 @@ mod tests {
     fn fields_for_other_clients_are_left_out() {
         let url = "redis://h:1/2?timeout=5s&protocol=3&ssl_cert_reqs=none&x";
         assert_eq!(parse(url).to_string(), "redis://h:1/2");
-        assert_eq!(ignored_fields(url), ["timeout", "ssl_cert_reqs"]);
+        assert_eq!(ignored_fields(url), ["timeout", "ssl_cert_reqs", "x"]);
         let url = "unix:///s?db=5&timeout=5s&timeout=6s";
         assert_eq!(parse(url).to_string(), "unix:///s?db=5");
         // Ignoring these parameters would select the wrong data or user.

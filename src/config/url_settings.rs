@@ -1,6 +1,7 @@
 //! The `[router]` settings in the queries of URLs that stand in for a configuration.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
@@ -9,15 +10,14 @@ use crate::config::{Config, RouterConfig, expand_variables, parse_duration};
 use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::topology::Topology;
 
-/// The settings that a URL can have.
-const SETTINGS: [&str; 12] = [
-    "init",
-    "replicas",
-    "key_prefix",
-    "on_data_loss",
-    "ttl",
+/// The settings that a URL can have, besides the [`TIMES`].
+const SETTINGS: [&str; 4] = ["init", "replicas", "key_prefix", "on_data_loss"];
+
+/// The times that a URL can have. The range of each depends only on earlier ones.
+const TIMES: [&str; 8] = [
     "max_ttl",
     "view_lease",
+    "ttl",
     "wait",
     "max_hold",
     "retain",
@@ -28,9 +28,13 @@ const SETTINGS: [&str; 12] = [
 /// Other clients have parameters of these names, whose values are numbers without a unit.
 const COMMON_NAMES: [&str; 3] = ["ttl", "wait", "connect_timeout"];
 
-/// The settings that a list of URLs has, by name.
+/// The settings that a list of URLs has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct UrlSettings(BTreeMap<String, Value>);
+pub(crate) struct UrlSettings {
+    values: BTreeMap<String, Value>,
+    /// The reason for each time that is not used.
+    invalid_times: Vec<String>,
+}
 
 impl UrlSettings {
     /// Adds the settings of `url`, and returns the URL without them. An error completes the sentence
@@ -55,7 +59,10 @@ impl UrlSettings {
         for field in query.split('&') {
             let (name, value) = field.split_once('=').unwrap_or((field, ""));
             let is_foreign = COMMON_NAMES.contains(&name) && value.parse::<f64>().is_ok();
-            if SETTINGS.contains(&name) && !is_foreign && !value.contains("${") {
+            if (SETTINGS.contains(&name) || TIMES.contains(&name))
+                && !is_foreign
+                && !value.contains("${")
+            {
                 self.insert(name, value)?;
             } else {
                 others.push(field);
@@ -82,9 +89,18 @@ impl UrlSettings {
             Ok(number) if name == "replicas" => Value::from(number),
             _ => Value::from(text),
         };
-        let before = self.router()?;
-        let is_repeated = self.0.insert(name.into(), value).is_some();
-        if self.router().map_err(invalid)? != before && is_repeated {
+        let parsed = |value| parse(&BTreeMap::from([(name.into(), value)]));
+        let own = parsed(value.clone());
+        if let Err(problem) = &own
+            && !TIMES.contains(&name)
+        {
+            return Err(invalid(problem.clone()));
+        }
+        if self
+            .values
+            .insert(name.into(), value)
+            .is_some_and(|before| parsed(before) != own)
+        {
             return Err(format!(
                 "contradicts an earlier {name}: it is one setting for the whole list"
             ));
@@ -92,39 +108,79 @@ impl UrlSettings {
         Ok(())
     }
 
-    /// Parses the settings like the `[router]` section of a file.
-    pub(super) fn router(&self) -> Result<RouterConfig, String> {
-        let section = self.0.clone().into_iter().collect();
-        let mut router: RouterConfig =
-            serde_json::from_value(section).map_err(|error| error.to_string())?;
-        if !self.0.contains_key("ttl") {
-            router.ttl = router.ttl.min(router.max_ttl);
+    /// Stores the settings in `config`. An invalid time only causes a warning, because URLs with one
+    /// work with earlier releases, and the defaults are safe.
+    pub(super) fn apply_to(mut self, config: &mut Config) {
+        let mut given = std::mem::take(&mut self.values);
+        for (name, value) in SETTINGS
+            .iter()
+            .chain(&TIMES)
+            .filter_map(|it| given.remove_entry(*it))
+        {
+            self.values.insert(name.clone(), value);
+            let checked = parse(&self.values).and_then(|router| {
+                let candidate = config.clone().router(router);
+                match candidate.check_settings() {
+                    Err(error) if TIMES.contains(&&*name) => Err(format!("{error:#}")),
+                    _ => Ok(candidate),
+                }
+            });
+            match checked {
+                Ok(candidate) => *config = candidate,
+                Err(problem) => {
+                    self.values.remove(&name);
+                    self.invalid_times
+                        .push(format!("the URL's {name} is ignored ({problem})"));
+                }
+            }
         }
-        Ok(router)
+        config.url_settings = Some(self);
+    }
+
+    /// Records a `max_ttl` from code, so that it gets the same warning if the cluster overrides it.
+    pub(crate) fn set_max_ttl(&mut self, max_ttl: Duration) {
+        self.values.insert(
+            "max_ttl".into(),
+            humantime::format_duration(max_ttl).to_string().into(),
+        );
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {
-        self.0.get(name)?.as_str()
+        self.values.get(name)?.as_str()
     }
 
     pub(super) fn replicas(&self) -> Option<usize> {
-        self.0.get("replicas")?.as_u64()?.try_into().ok()
+        self.values.get("replicas")?.as_u64()?.try_into().ok()
     }
+}
+
+/// Parses settings like the `[router]` section of a file.
+fn parse(values: &BTreeMap<String, Value>) -> Result<RouterConfig, String> {
+    let section = values.clone().into_iter().collect();
+    let mut router: RouterConfig =
+        serde_json::from_value(section).map_err(|error| error.to_string())?;
+    if !values.contains_key("ttl") {
+        router.ttl = router.ttl.min(router.max_ttl);
+    }
+    Ok(router)
 }
 
 /// Returns true if an ignored parameter of this name was probably meant as a setting of ringlock.
 #[cfg(feature = "redis")]
 pub(crate) fn resembles_setting(name: &str) -> bool {
     let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
-    let own = SETTINGS.iter().filter(|it| !COMMON_NAMES.contains(it));
+    let own = SETTINGS
+        .iter()
+        .chain(&TIMES)
+        .filter(|it| !COMMON_NAMES.contains(it));
     own.chain(&["prefix"]).any(|it| plain(it) == plain(name))
 }
 
 #[doc(hidden)]
 impl Config {
-    /// Returns the settings in the URLs that the `served` topology overrides, each with its remedy.
-    pub fn overridden_url_settings(&self, served: &Topology) -> Vec<(String, &'static str)> {
-        const REMEDY: &str = "correct the URL, or change the cluster with `ringlock plan`";
+    /// Returns what is wrong with the settings in the URLs for the `served` topology, with remedies.
+    pub fn url_setting_problems(&self, served: &Topology) -> Vec<(String, &'static str)> {
+        const REMEDY: &str = "correct the setting, or change the cluster with `ringlock plan`";
         let Some(settings) = &self.url_settings else {
             return Vec::new();
         };
@@ -153,12 +209,25 @@ impl Config {
         ];
         let overridden = pairs.into_iter().filter_map(|(name, own, served, remedy)| {
             let own = own.filter(|own| *own != served)?;
-            Some((
-                format!("the URL sets {name} to {own}, but the cluster's value {served} applies"),
-                remedy,
-            ))
+            let mut problem =
+                format!("{name} is set to {own}, but the cluster's value {served} applies");
+            if name == "key_prefix" {
+                problem += &format!(", so clients that lock under {own} are not excluded");
+            }
+            Some((problem, remedy))
         });
-        overridden.collect()
+        let invalid = settings
+            .invalid_times
+            .iter()
+            .map(|it| (it.clone(), "correct or remove it"));
+        let skips_wait = (settings.text("init") == Some("now")).then(|| {
+            (
+                "with init=now, a key can have two holders after a server has restarted empty"
+                    .into(),
+                "remove it from the URL, now that the cluster exists",
+            )
+        });
+        overridden.chain(invalid).chain(skips_wait).collect()
     }
 
     /// Returns how to set [`Init::Now`](crate::Init::Now) where this configuration comes from.
@@ -171,7 +240,7 @@ impl Config {
     }
 }
 
-#[cfg(all(test, feature = "redis"))]
+#[cfg(all(test, feature = "tls"))]
 mod tests {
     use crate::config::{Config, IntoConfig, RouterConfig};
 
@@ -214,6 +283,15 @@ mod tests {
     }
 
     #[test]
+    fn an_invalid_time_is_ignored_with_a_warning() {
+        for query in ["ttl=60s", "max_ttl=600", "node_timeout=10s", "wait=true"] {
+            let config = format!("redis://a?{query}").into_config().unwrap();
+            assert_eq!(config.router, RouterConfig::default());
+            assert_eq!(config.url_setting_problems(&config.layout()).len(), 1);
+        }
+    }
+
+    #[test]
     fn a_bad_setting_is_named() {
         for (list, problem) in [
             ("redis://a?on_data_loss=true", "`wait` or `continue`"),
@@ -223,7 +301,8 @@ mod tests {
                 "redis://a?init=wait,redis://b?init=never",
                 "contradicts an earlier init",
             ),
-            ("redis://a?max_ttl=60", "has no unit"),
+            ("redis://a,redis://b?ssl=true", "TLS"),
+            ("redis://a?db=3", "/3"),
             ("redis://a?replicas=three", "invalid replicas"),
             (
                 "redis://a?key_prefix=?replicas=3",

@@ -28,7 +28,7 @@ impl fmt::Display for RemainingTime<'_> {
             .is_some_and(|it| it.never_expires() && it.is_foreign())
         {
             return f.write_str(
-                " forever: the value has no expiry; if it is application data, lock another key",
+                " forever: the value has no expiry; if it is application data, lock another key, and if it is an abandoned lock, delete it on the server",
             );
         }
         if self.1.is_some_and(Holder::never_expires) {

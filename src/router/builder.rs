@@ -9,7 +9,9 @@ use tokio::runtime::Handle;
 use crate::cluster::options::ConnectOptions;
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::registry::NodeRegistry;
-use crate::config::{Config, ConfigError, Init, NodeConfig, OnDataLoss, first_duplicate};
+use crate::config::{
+    Config, ConfigError, Init, NodeConfig, OnDataLoss, RouterConfig, first_duplicate,
+};
 use crate::error::Error;
 use crate::node::{MemoryNode, Node};
 use crate::proto::membership::topology::Override;
@@ -84,9 +86,10 @@ impl RouterBuilder {
     }
 
     /// Sets the number of nodes that store each lock: 1 for sharded mode (the default), or an odd
-    /// number from 3 to 9 for quorum mode.
+    /// number from 3 to 9 for quorum mode. The router refuses an existing cluster that has fewer.
     pub fn replicas(mut self, replicas: usize) -> Self {
         self.config.router.replicas = replicas;
+        self.config.min_replicas = replicas;
         self
     }
 
@@ -117,7 +120,14 @@ impl RouterBuilder {
     /// its data grants no lock for at least this long. Longer work needs no higher value, because
     /// [`scope`](Router::scope) renews its lease.
     pub fn max_ttl(mut self, max_ttl: Duration) -> Self {
-        self.config.router.max_ttl = max_ttl;
+        let router = &mut self.config.router;
+        router.max_ttl = max_ttl;
+        if router.ttl == RouterConfig::default().ttl {
+            router.ttl = router.ttl.min(max_ttl);
+        }
+        if let Some(settings) = &mut self.config.url_settings {
+            settings.set_max_ttl(max_ttl);
+        }
         self
     }
 

@@ -72,6 +72,7 @@ impl Connector {
             leases,
         } = self;
         let (view, handles) = connect::establish(options, registry).await?;
+        config_check::check_min_replicas(config, &view)?;
         config_check::report(config, options, &view, registry);
         let leases = leases.upgrade().ok_or(Error::Closed)?;
         let nodes = ViewNodes::new(Arc::new(view), handles, Arc::default())

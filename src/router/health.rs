@@ -6,7 +6,8 @@ use ringlock_ring::NodeIndex;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::{Causes, Error};
 use crate::lease::leases::Leases;
-use crate::proto::node::message::{Reply, Request};
+use crate::node::Node;
+use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use crate::proto::operation::machine::{Refusal, confirms_view};
 use crate::proto::time::Instant;
 use crate::{clock, node};
@@ -29,12 +30,7 @@ pub(super) async fn check(leases: &Leases) -> Result<(), Error> {
 }
 
 async fn confirm(nodes: &ViewNodes, deadline: Instant) -> Result<(), Vec<(NodeIndex, Refusal)>> {
-    let ask = |index| async move {
-        (
-            index,
-            node::call(&*nodes.handle(index).node, Request::Status, deadline).await,
-        )
-    };
+    let ask = |index| async move { (index, status(&*nodes.handle(index).node, deadline).await) };
     let mut answers: FuturesUnordered<_> = nodes.view.indices().map(ask).collect();
     let (mut confirming, mut refusals) = (Vec::new(), Vec::new());
     while let Some((index, answer)) = answers.next().await {
@@ -51,4 +47,17 @@ async fn confirm(nodes: &ViewNodes, deadline: Instant) -> Result<(), Vec<(NodeIn
         }
     }
     Err(refusals)
+}
+
+/// Asks for a node's status. Fails if the server is known to reject writes.
+async fn status(node: &dyn Node, deadline: Instant) -> Answer {
+    let (status, accepts_writes) = tokio::join!(
+        node::call(node, Request::Status, deadline),
+        clock::within(Some(deadline), node.accepts_writes())
+    );
+    if accepts_writes == Some(Ok(false)) {
+        let message = "the server rejects writes: `ringlock doctor` shows why";
+        return Err(NodeError::new(NodeErrorKind::NotReady, message));
+    }
+    status
 }

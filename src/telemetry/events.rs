@@ -298,9 +298,9 @@ pub(crate) fn mismatch(view: ViewId, differences: &str) {
     )));
 }
 
-/// The cluster overrides a setting in a URL.
-pub(crate) fn url_setting_overridden(view: ViewId, problem: &str, remedy: &str) {
-    warn!(target: VIEW, event = "url_setting_overridden", %view, "{problem}: {remedy}");
+/// A setting in a URL has no effect, or should be removed.
+pub(crate) fn url_setting_problem(view: ViewId, problem: &str, remedy: &str) {
+    warn!(target: VIEW, event = "url_setting_problem", %view, "{problem}: {remedy}");
     notice::print_without_subscriber(&format_args!("warning: {problem}: {remedy}"));
 }
 

@@ -129,7 +129,7 @@ async fn ttls() {
             assert_reported!(
                 refused(millis).await,
                 Error::Ttl(TtlError::TooLong { .. }),
-                ["max_ttl = 30s", "shorten it"]
+                ["max_ttl = 30s", "keep_alive"]
             );
         }
         let guard = prompt(router.try_acquire("k")).await.unwrap();

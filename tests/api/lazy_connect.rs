@@ -50,6 +50,11 @@ async fn a_service_starts_without_its_server_and_locks_once_it_is_up() {
     server.spawn();
     drop(waiting.await.unwrap());
     router.check_ready().await.unwrap();
+    redis::cmd("CONFIG")
+        .arg(("SET", "maxmemory", 1))
+        .exec(&mut server.client())
+        .unwrap();
+    assert_outage(&router.check_ready().await.unwrap_err());
     server.kill();
     assert_outage(&router.check_ready().await.unwrap_err());
 }
@@ -152,7 +157,7 @@ async fn a_shutdown_ends_waiting_calls_and_a_drop_ends_every_task() {
 fn only_a_blocking_router_needs_no_runtime() {
     let (mut server, url) = stopped_server();
     assert!(matches!(Router::connect_lazy(&url), Err(Error::NoRuntime)));
-    let invalid = blocking::Router::connect_lazy(format!("{url}&ttl=1h"));
+    let invalid = blocking::Router::connect_lazy(format!("{url}&init=maybe"));
     assert!(matches!(invalid, Err(Error::Config(_))));
     let router = blocking::Router::connect_lazy(url).unwrap();
     assert_outage(&router.check_ready().unwrap_err());

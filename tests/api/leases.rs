@@ -865,7 +865,7 @@ fn assert_is_endless(error: &Error, is_foreign: bool) {
     assert_eq!(holder.is_foreign(), is_foreign, "{error:?}");
     let text = error.to_string();
     assert!(text.contains("no expiry"), "{text}");
-    assert!(text.contains("release KEY --force"), "{text}");
+    assert_eq!(text.contains("release KEY --force"), !is_foreign, "{text}");
 }
 
 /// Text, bytes, keys and integers name the same lock.

@@ -220,13 +220,13 @@ fn init_fails_if_another_process_creates_the_cluster_with_another_key_prefix() {
     init.signal(Signal::CONT);
     let run = init.end();
     assert!(
-        run.code == 3 && run.stderr.contains("a plan cannot change it"),
+        run.code == 3 && run.stderr.contains("Changing the key prefix"),
         "{run:?}"
     );
     let (human, _) = testbed.both(&["status"], 0);
     assert!(human.contains("do not exclude each other"), "{human}");
     let (human, _) = testbed.both(&["doctor"], 4);
-    assert!(human.contains("a plan cannot change it"), "{human}");
+    assert!(human.contains("Changing the key prefix"), "{human}");
 }
 
 #[test]

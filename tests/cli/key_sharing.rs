@@ -60,3 +60,21 @@ fn application_data_is_neither_listed_nor_released() {
         );
     }
 }
+
+#[test]
+fn keys_outside_the_acl_and_data_under_a_custom_prefix_are_skipped() {
+    let (server, port) = ringlock_test_support::RedisServer::start_on_tcp(&[]);
+    server.set_user("app", &["on", ">pw", "~ringlock!*", "~app:*", "+@all"]);
+    redis::pipe()
+        .set("other", 1)
+        .set_ex("app:session", "{}", 600)
+        .set_ex("app:job", TOKEN, 600)
+        .exec(&mut server.client())
+        .unwrap();
+    let testbed = Testbed::from_servers(vec![server], 1);
+    for (prefix, listed) in [("", "app:job\n"), ("app:", "job\n")] {
+        let url = format!("redis://app:pw@127.0.0.1:{port}?key_prefix={prefix}");
+        let run = testbed.run(&["--nodes", &url, "locks", "-o", "name"]);
+        assert_eq!((run.code, &*run.stdout), (0, listed), "{run:?}");
+    }
+}

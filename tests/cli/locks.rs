@@ -362,7 +362,7 @@ fn foreign_data_is_reported_and_left_untouched() {
     let run = testbed.run(&["release", "k", "--force"]);
     assert_eq!(run.code, 3, "{run:?}");
     assert!(run.stdout.contains("no lock"), "{run:?}");
-    assert!(run.stderr.contains("DEL"), "{run:?}");
+    assert!(run.stderr.contains("leaves it alone"), "{run:?}");
     let kind: String = redis::cmd("TYPE")
         .arg("ringlock:k")
         .query(&mut testbed.servers[0].client())

@@ -29,7 +29,10 @@ fn they_apply_to_a_new_cluster() {
         .unwrap();
     let url = format!("{url}?init=now&key_prefix=&max_ttl=1m");
     let run = try_job(&testbed, &url);
-    assert!(run.code == 6 && !run.stderr.contains("warning"), "{run:?}");
+    assert!(
+        run.code == 6 && run.stderr.contains("warning: with init=now"),
+        "{run:?}"
+    );
     testbed.both(&["--nodes", &url, "doctor"], 0);
 }
 
@@ -44,7 +47,7 @@ fn an_existing_cluster_keeps_its_values_with_a_warning() {
     assert_eq!(run.code, 6, "{run:?}");
     let (doctor, _) = testbed.both(&["--nodes", &url, "doctor"], 4);
     for name in ["key_prefix", "replicas", "max_ttl", "view_lease"] {
-        let warning = format!("the URL sets {name}");
+        let warning = format!("{name} is set to");
         assert!(
             run.stderr.contains(&warning) && doctor.contains(&warning),
             "{run:?} {doctor}"

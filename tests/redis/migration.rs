@@ -163,3 +163,18 @@ async fn from_set_nx_no_jobs_overlap() {
     ledger.migrate(old, new, &router, vec![add(&urls[1])]).await;
     assert_eq!(ledger.overlaps.get(), 0);
 }
+
+#[tokio::test]
+async fn the_ported_code_refuses_a_cluster_from_a_sharded_trial() {
+    let (_servers, urls) = servers(3);
+    Router::connect(urls.join(",") + "&init=now").await.unwrap();
+    let error = after_rslock::connect(&urls)
+        .unwrap()
+        .acquire("a")
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(error, ringlock::Error::LessSafe { .. }),
+        "{error:?}"
+    );
+}

@@ -82,6 +82,7 @@ fn sample() -> Config {
             .key("/etc/redis/client.key")
             .name("redis.example"),
         only_seeds: false,
+        min_replicas: 0,
         url_settings: None,
         force_on_data_loss: None,
         origin: Origin::default(),

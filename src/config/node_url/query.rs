@@ -27,9 +27,9 @@ fn is_tls_switch(name: &str) -> bool {
 }
 
 /// Returns true if a query parameter of `url` asks for TLS. No parameter switches TLS off.
-pub(super) fn asks_for_tls(url: &str) -> bool {
+pub(crate) fn asks_for_tls(url: &str) -> bool {
     let (_, query) = url.split_once('?').unwrap_or_default();
-    query.split('&').any(|field| {
+    query.split(['&', ';', '?']).any(|field| {
         let (name, value) = field.split_once('=').unwrap_or((field, "true"));
         // Any other value counts as a request, because a wrong guess must not expose the password.
         let mut off = ["", "0", "false", "no", "off", "none", "disable", "disabled"].iter();
@@ -66,8 +66,7 @@ impl<'a> Fields<'a> {
             }
             if !known.contains(&name) {
                 return Err(format!(
-                    "has a query (?…) with parameters other than {}: {help}",
-                    known.join(", ")
+                    "has a query (?…) with a login or database that belongs elsewhere in it, as in redis://user:password@host/3: {help}"
                 ));
             }
             if fields.iter().any(|(other, _)| *other == name) {

@@ -456,7 +456,7 @@ pub enum Found {
     /// The key holds a shared lock, and these are up to [`MAX_READERS`] of its readers. The list is
     /// empty if the readers have left and the key is reserved for a waiting writer.
     Shared(Vec<Entry>),
-    /// The key holds a value that is not a lock. Without a key prefix, that is any value that
+    /// The key holds a value that is not a lock. Under a custom key prefix, that is any value that
     /// ringlock did not write.
     NoLock,
     /// The key is part of ringlock's internal state.

@@ -11,13 +11,16 @@ pub async fn report_if_due(
     report: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     let period = now.duration_since(UNIX_EPOCH)?.as_secs() / 300;
-    let _lease = match locks.try_acquire("report").keep_alive().await {
+    let lease = match locks.try_acquire("report").keep_alive().await {
         Err(error) if error.is_contention() => return Ok(()),
         result => result?,
     };
     let last: Option<u64> = data.get("report:last-period").await?;
     if last < Some(period) {
-        report.await?;
+        tokio::select! {
+            result = report => result?,
+            loss = lease.lost() => anyhow::bail!("the report was stopped: {loss}"),
+        }
         let () = data.set("report:last-period", period).await?;
     }
     Ok(())

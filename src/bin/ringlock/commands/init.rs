@@ -247,7 +247,7 @@ fn report(reporter: &mut ProgressReporter, progress: &ConnectProgress) {
     const WAIT_MESSAGE: &str = "waiting until all earlier locks have expired";
     match progress {
         ConnectProgress::FirstStart { .. } => {
-            let advice = "if this cluster has never granted a lock, the option --now of `init` skips the wait";
+            let advice = "if this cluster has never granted a lock, `ringlock init --now` with the same options skips the wait";
             reporter.introduce(&format!("{progress}; {advice}"), WAIT_MESSAGE)
         }
         ConnectProgress::Waiting { remaining } => reporter.report(WAIT_MESSAGE, Some(*remaining)),

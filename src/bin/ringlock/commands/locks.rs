@@ -23,7 +23,7 @@ use crate::table::table;
 ///
 /// Servers keep a key that is not released up to 10% of its TTL longer than shown.
 ///
-/// With an empty key_prefix, other clients' locks look like application data, and are not listed.
+/// With a custom key_prefix, other clients' locks look like application data, and are not listed.
 ///
 /// Without --key, every node is scanned. If the list may be incomplete, the command says so and
 /// exits with 8, or with 4 if a node was skipped.

@@ -111,7 +111,7 @@ async fn open_tls(
         let name = tls::server_name(host)?;
         let stream = open_tcp(host, port, attempt).await?;
         attempt.set_step(
-            "the server does not answer the TLS handshake; if it does not use TLS on that port, write redis://",
+            "the server does not answer the TLS handshake; if it does not use TLS on that port, write redis:// without an ssl or tls parameter",
         );
         let stream = connector.connect(name, stream).await?;
         Ok(Stream::Tls(Box::new(stream)))

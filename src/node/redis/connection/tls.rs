@@ -273,9 +273,9 @@ pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)>
             "the server's certificate has expired: renew it, or correct this machine's clock",
         )),
         Error::InvalidCertificate(problem) => unfit(certificate_remedy(problem)),
-        Error::InvalidMessage(_) => {
-            unfit("the server does not use TLS on that port: write redis://, or its TLS port")
-        }
+        Error::InvalidMessage(_) => unfit(
+            "the server does not use TLS on that port: write redis:// without an ssl or tls parameter, or use its TLS port",
+        ),
         Error::AlertReceived(
             Alert::CertificateRequired
             | Alert::BadCertificate

@@ -4,33 +4,28 @@ use crate::config::RouterConfig;
 use crate::proto::lease::Holder;
 
 /// What the keys under a key prefix may hold besides ringlock's locks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Keyspace {
-    /// The default prefix: only other clients' locks.
-    Own,
-    /// A prefix of the application's choice: other clients' locks, which expire, and data.
-    Chosen,
-    /// No prefix: anything. Another client's lock cannot be told from a cached value.
-    Whole,
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Keyspace {
+    /// Whether the prefix is the application's choice. Another client's lock then cannot be told from
+    /// a cached value.
+    pub(super) may_have_data: bool,
+    /// Whether the configuration has an empty label.
+    pub(super) is_unlabeled: bool,
 }
 
 impl Keyspace {
     pub(super) fn from_prefix(prefix: &str) -> Self {
-        match prefix {
-            "" => Self::Whole,
-            _ if prefix == RouterConfig::default().key_prefix => Self::Own,
-            _ => Self::Chosen,
+        Self {
+            may_have_data: prefix != RouterConfig::default().key_prefix,
+            is_unlabeled: false,
         }
     }
 
     /// Returns true if a value that reads as `holder` may be listed and released as a lock.
     pub(super) fn is_lock(self, holder: &Holder, expires: bool) -> bool {
         // A token without a label is only 32 hex digits, like a session ID or a digest.
-        let is_labeled = holder.label().is_some();
-        match self {
-            Self::Own => true,
-            Self::Chosen => is_labeled || expires,
-            Self::Whole => is_labeled && expires,
-        }
+        !self.may_have_data
+            || holder.label().is_some()
+            || self.is_unlabeled && expires && !holder.is_foreign()
     }
 }

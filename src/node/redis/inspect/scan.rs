@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::node::redis::inspect::keyspace::Keyspace;
 use crate::node::redis::inspect::{Inspector, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
+use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::Key;
 use crate::proto::node::message::NodeError;
@@ -52,7 +52,7 @@ struct Search {
 }
 
 impl Inspector<'_> {
-    /// Returns up to `most` locked keys that start with `prefix`. With a non-empty `key_prefix`,
+    /// Returns up to `most` locked keys that start with `prefix`. With the default `key_prefix`,
     /// the result also includes keys under that prefix whose values are not locks.
     ///
     /// Sends at most [`MAX_SCAN_ROUNDS`] SCAN commands; use [`continue_scan`](Self::continue_scan)
@@ -97,13 +97,8 @@ impl Inspector<'_> {
     pub async fn continue_scan(&mut self, scan: Scan) -> Result<Scan, NodeError> {
         let mut search = scan.search;
         let mut keys = BTreeSet::from_iter(scan.keys);
-        // Reading the values too makes a round about ten times as slow.
-        let cost = if self.server.keyspace == Keyspace::Whole {
-            10
-        } else {
-            1
-        };
-        for _ in 0..MAX_SCAN_ROUNDS / cost {
+        let mut rounds = 0;
+        while rounds < MAX_SCAN_ROUNDS {
             let Some((wanted, others)) = search.types.split_first() else {
                 break;
             };
@@ -112,6 +107,8 @@ impl Inspector<'_> {
             }
             let answer = self.page(&search.cursor, &search.pattern, wanted).await?;
             let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
+            // Reading a hundred values takes about as long as a round.
+            rounds += 1 + usize::from(self.server.keyspace.may_have_data) * names.len() / 100;
             let listed = names.into_iter().filter_map(|name| self.server.key(name));
             keys.extend(self.without_data(listed.collect()).await?);
             if next == b"0" {
@@ -132,10 +129,21 @@ impl Inspector<'_> {
         })
     }
 
-    /// Removes the application's keys where no prefix does, so that they do not use up a scan's limit.
-    async fn without_data(&mut self, keys: Vec<Key>) -> Result<Vec<Key>, NodeError> {
-        if self.server.keyspace != Keyspace::Whole {
+    /// Removes the application's keys , so that they do not use up a scan's limit.
+    async fn without_data(&mut self, mut keys: Vec<Key>) -> Result<Vec<Key>, NodeError> {
+        let server = self.server;
+        if !server.keyspace.may_have_data || keys.is_empty() {
             return Ok(keys);
+        }
+        if server.key_prefix().is_empty() {
+            // SCAN also lists keys that the user may not access, and so cannot have locked.
+            let write = |out: &mut Vec<u8>| {
+                keys.iter()
+                    .for_each(|key| command(out, &[b"PTTL", &server.name(key)]))
+            };
+            let answers = self.ask(write, keys.len()).await?;
+            let mut values = Replies::new(&answers);
+            keys.retain(|_| !matches!(values.next(), Some(Value::Error(line)) if ErrorReply::parse(line).is_key_denial()));
         }
         let found = self.find(&keys).await?;
         let locks = keys

@@ -123,7 +123,9 @@ impl Server {
             return Ok(None);
         }
         let options = RedisOptions::from_config(config, node);
-        Self::new(&url, &options).map(Some).map_err(problem)
+        let mut server = Self::new(&url, &options).map_err(problem)?;
+        server.keyspace.is_unlabeled = config.router.label.as_deref() == Some("");
+        Ok(Some(server))
     }
 
     /// Returns the address, without credentials.

@@ -234,6 +234,11 @@ impl<'a> ErrorReply<'a> {
         self.code == "NOPERM"
     }
 
+    /// Returns true if the user may run the command, but not on this key.
+    pub(crate) fn is_key_denial(&self) -> bool {
+        self.is_denial() && self.details.contains(" key")
+    }
+
     /// Whether the server does not have the script: nothing was done.
     pub(crate) fn is_unloaded(&self) -> bool {
         self.code == "NOSCRIPT"
@@ -242,7 +247,7 @@ impl<'a> ErrorReply<'a> {
     /// The error reply as an error of the node.
     pub(crate) fn explain(&self) -> NodeError {
         match self.rule() {
-            Some(_) if self.is_denial() && self.details.contains(" key") => self.with(Denied,
+            Some(_) if self.is_key_denial() => self.with(Denied,
 "the server's ACL denies the user a key that ringlock needs: allow it, or start both key_prefix and namespace with a prefix that the user may access"),
 Some(rule) => self.with(rule.kind, rule.advice),
             None => self.with(NodeErrorKind::Protocol, "the server refuses a command"),
