@@ -1,29 +1,26 @@
 //! The current view, its nodes, and the tasks that keep both up to date.
 
+mod address_check;
 mod alias;
 pub(crate) mod bootstrap;
 pub(crate) mod config_check;
 pub(crate) mod connect;
-pub(crate) mod documents;
 pub(crate) mod driver;
-mod failover;
+pub(crate) mod failover;
 pub(crate) mod fan_out;
 mod locked_out;
 pub(crate) mod membership;
 pub(crate) mod nodes;
-pub(crate) mod non_members;
 mod observations;
-pub(crate) mod options;
 pub(crate) mod progress;
 pub(crate) mod proposer;
-pub(crate) mod recheck;
 pub(crate) mod reconciler;
 pub(crate) mod refresh;
 pub(crate) mod registry;
 mod reply_time;
-mod restart;
 mod restart_task;
 pub(crate) mod snapshot;
+pub(crate) mod surveyor;
 mod timing;
 mod tolerance;
 

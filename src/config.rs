@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::proto::confusables::trimmed;
 use crate::proto::lease::{Ttl, TtlError};
+use crate::proto::membership::cluster_name::DEFAULT_KEY_PREFIX;
 use crate::proto::membership::topology::{
     MAX_DURATION, Node, Override, PermitLimit, Topology, TopologyError,
 };
@@ -32,6 +33,7 @@ mod setters;
 mod shown_url;
 pub(crate) mod source_text;
 pub(crate) mod text_file;
+pub(crate) mod timeouts;
 pub(crate) mod topology_diff;
 pub(crate) mod url_settings;
 
@@ -166,7 +168,8 @@ pub struct RouterConfig {
     pub node_timeout: Option<Duration>,
     /// How long [`connect`](crate::Router::connect) waits for enough nodes to respond. This
     /// excludes the wait to initialize a cluster, and any time in which this process is stalled. A
-    /// connection attempt to one node gets 90% of this timeout, and at least two seconds.
+    /// connection attempt to one node gets 90% of this timeout, and at least two seconds. A
+    /// membership request gets a fifth of it, from one to three seconds.
     #[serde(with = "duration")]
     pub connect_timeout: Duration,
     /// The prefix added to each lock's Redis key. Use `""` to share locks with other Redlock
@@ -211,7 +214,7 @@ impl Default for RouterConfig {
             shared_leases: false,
             node_timeout: None,
             connect_timeout: Duration::from_secs(5),
-            key_prefix: "ringlock:".into(),
+            key_prefix: DEFAULT_KEY_PREFIX.into(),
             namespace: "ringlock".into(),
             init: Init::default(),
             on_data_loss: OnDataLoss::default(),

@@ -1,5 +1,6 @@
 //! The errors of the API, grouped by what the caller can do about them.
 
+mod decisions;
 mod node_cause;
 mod phrases;
 
@@ -393,7 +394,9 @@ impl Error {
             | Self::TooSlow { .. }
             | Self::NotReady { .. }
             | Self::Unreachable { .. } => true,
-            Self::InitRefused(cause) => cause.is_transient(),
+            Self::InitRefused(cause) => cause.is_transient() || cause.is_replica(),
+            // During a failover, an address leads to the demoted primary for a while.
+            Self::Node(cause) => cause.is_replica(),
             Self::TimedOut { last, .. } => last.is_transient(),
             _ => false,
         }

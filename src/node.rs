@@ -11,7 +11,9 @@ use futures_core::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::clock::{self, StallAwareTimeout};
+use crate::config::timeouts::MIN_STEP_TIMEOUT;
 use crate::proto::lease::{Key, RecallId};
+use crate::proto::membership::address_check::Reached;
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::membership::member_check::ExpectedMember;
 pub use crate::proto::node::message::{Answer, Reply, Request};
@@ -253,6 +255,16 @@ pub trait Node: fmt::Debug + Send + Sync {
 
     /// Finishes what is queued, refuses later requests, and disconnects.
     fn close(&self);
+
+    /// Returns where a new connection to the node's address leads (C16).
+    fn check_address(&self) -> BoxFuture<'_, Reached> {
+        Box::pin(async { Reached::Nothing })
+    }
+
+    /// Returns how long the node may take to answer a membership request.
+    fn step_timeout(&self) -> Duration {
+        MIN_STEP_TIMEOUT
+    }
 }
 
 /// Receives recalls. It must be quick and must not block.

@@ -42,12 +42,11 @@ pub use crate::proto::membership::transition::Obstacle;
 pub use crate::proto::membership::view::View;
 pub use crate::proto::node::message::ViewId;
 
-use crate::clock::{self, StallAwareTimeout};
-use crate::cluster::fan_out::{STEP_TIMEOUT, await_handshake};
+use crate::clock::StallAwareTimeout;
+use crate::cluster::fan_out;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::lease::leases::Leases;
-use crate::node;
 use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::transition::Goal;
 use crate::proto::node::message::{NodeState, NodeStatus, Reply, Request};
@@ -195,18 +194,16 @@ impl Rebalancer {
             let name = handle.name.to_string();
             Err(RebalanceError::Newcomer { name, reason })
         };
-        await_handshake(&*handle.node).await;
-        let deadline = clock::now() + STEP_TIMEOUT;
-        let status = match node::call(&*handle.node, Request::Status, deadline).await {
-            Ok(Reply::Status(status)) => status,
-            Ok(_) => return refuse("its answer violates the protocol".into()),
+        let own = ClusterSnapshot::poll_all(std::slice::from_ref(handle)).await;
+        let status = match own.servers[0].status.clone() {
+            Ok(status) => status,
             Err(error) => return refuse(error.to_string()),
         };
         let member = view_nodes.view.index_of(&handle.name);
         if let Some(member) = member {
             let is_same = status.nonce.as_ref() == Some(view_nodes.view.nonce(member));
             if is_same && matches!(status.standing(), NodeState::Serving(_)) {
-                return Ok((handle, *status));
+                return Ok((handle, status));
             }
             return refuse(
                 "its address leads to another server, or the server lost its data: replace the node under a new name; if it has the node's data after a restart or promotion, instead stop the old server, set the new url in the configuration, readmit the node, and then move it".into(),
@@ -223,7 +220,7 @@ impl Rebalancer {
         }
         readiness::check_lock_permissions(&view_nodes.view, handle, &snapshot).await?;
         joining::check_address_is_free(handle, &plan.to, view_nodes.handles())?;
-        joining::check_stored_views(&view_nodes.view, vec![(handle, &status)]).await?;
+        joining::check_stored_views(&view_nodes.view, &own).await?;
         match self.foreign(handle, &status).await {
             Some(view) => Err(joining::member_of_other_cluster(&handle.name, view)),
             None => {
@@ -231,7 +228,7 @@ impl Rebalancer {
                     plan.retired
                         .insert(handle.name.to_string(), view.to_string());
                 }
-                Ok((handle, *status))
+                Ok((handle, status))
             }
         }
     }
@@ -240,8 +237,7 @@ impl Rebalancer {
     /// being listed in it has been retired, and is free to join.
     async fn foreign(&self, handle: &NodeHandle, status: &NodeStatus) -> Option<ViewId> {
         let serving = status.serving?;
-        let deadline = clock::now() + STEP_TIMEOUT;
-        let answer = node::call(&*handle.node, Request::Document, deadline).await;
+        let answer = fan_out::ask(&*handle.node, Request::Document).await;
         let is_named = match answer {
             Ok(Reply::Document(Some(document))) => match View::read(serving, &document) {
                 Ok(view) => view
@@ -371,7 +367,7 @@ impl Rebalancer {
         self.leases.connected(None).await?;
         let view_nodes = self.leases.nodes();
         let refreshed = view_nodes.refresh.poll(None);
-        let refreshed = StallAwareTimeout::new(2 * STEP_TIMEOUT)
+        let refreshed = StallAwareTimeout::new(view_nodes.refresh_timeout())
             .limit(refreshed)
             .await
             .flatten();

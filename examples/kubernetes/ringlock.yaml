@@ -62,6 +62,8 @@ spec:
   # With OrderedReady, a pod is not recreated while a lower-numbered pod is terminating,
   # and that pod's hook would wait for it in vain. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
+  # If a hook is cut short, the node needs 2 × max_ttl + view_lease to recover before the next pod stops.
+  minReadySeconds: 75
   selector:
     matchLabels:
       app: ringlock
@@ -114,7 +116,7 @@ spec:
           readinessProbe:
             exec:
               # redis-cli also exits with 0 while the server is loading its data.
-              command: ["sh", "-c", "redis-cli -p 6379 ping | grep -qx PONG"]
+              command: ["sh", "-c", "redis-cli -p 6379 ping | grep -qE '^(PONG|NOAUTH)'"]
             periodSeconds: 2
             timeoutSeconds: 2
           volumeMounts:

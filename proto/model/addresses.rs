@@ -1,18 +1,13 @@
 //! Scenarios in which a process reaches an empty server in place of the key's owner, and knows a
 //! second address at which the real owner still runs (C11).
 
-use std::ops::Range;
-use std::time::Duration;
-
-use ringlock_proto::membership::bootstrap::Goal;
 use ringlock_proto::membership::former_primary;
-use ringlock_proto::membership::identity::{
-    AliasEvidence, leads_to_former_primary, moved_member, rejects_alias,
-};
-use ringlock_proto::membership::non_members::ReplyPolicy;
+use ringlock_proto::membership::identity::{AliasEvidence, leads_to_former_primary, rejects_alias};
+
 use ringlock_proto::node::message::{NodeErrorKind, Reply};
 
-use crate::cluster::{home_of, member};
+use crate::cluster::member;
+use crate::decisions::{Process, observation};
 use crate::deployments::FAILOVER_OF_ONE;
 use crate::faults;
 use crate::properties::{Claim, Seen};
@@ -79,21 +74,16 @@ pub(crate) const MOVED_AND_BUSY: Scenario = Scenario {
 };
 
 impl Explored {
-    /// Returns the goal of restarting the first view with the empty server. `None` if the `second`
-    /// address keeps the process from that.
-    pub(crate) fn goal_with_second_address(
+    /// Returns a process that reaches the empty server. `None` if it uses the `second` address instead.
+    pub(crate) fn with_second_address(
         &self,
         world: &World,
         second: SecondAddress,
-    ) -> Option<(Goal, Range<usize>)> {
+    ) -> Option<Process> {
         let view = &self.first;
         let owner = faults::status(&world.replaced.as_ref()?.0);
         let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
-        let status = |name: &str| statuses.get(home_of(name));
-        let policy = match self.scenario.mutant {
-            Some(Mutant::NonMembersSkipped) => ReplyPolicy::Skip,
-            _ => ReplyPolicy::new(view, true, status),
-        };
+        let mut process = Process::connecting(self.scenario.plan(), false);
         let is_refused = match second {
             SecondAddress::InView => {
                 let (node, evidence) = (member(view, 0)?, AliasEvidence::None);
@@ -125,17 +115,22 @@ impl Explored {
                     ("redis+sentinel://s/a", None),
                 ) && !self.scenario.is(Mutant::StoppedAliasTrusted)
             }
-            SecondAddress::Slow => {
-                policy != ReplyPolicy::Skip
-                    && moved_member(view, ("new", "new address"), &owner, status).is_some()
+            SecondAddress::Slow | SecondAddress::Busy => {
+                let reply = if second == SecondAddress::Slow {
+                    Ok(owner)
+                } else {
+                    Err(NodeErrorKind::Overloaded)
+                };
+                process.extra_seed = (!self.scenario.is(Mutant::NonMembersSkipped))
+                    .then(|| observation("new", reply, Some(view.clone())));
+                false
             }
-            SecondAddress::Busy => policy.is_blocked_by(NodeErrorKind::Overloaded),
         };
         if is_refused {
             self.see(Seen::Refused);
             return None;
         }
-        self.restart_goal(world, view, Duration::ZERO)
+        Some(process)
     }
 }
 

@@ -8,25 +8,21 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_proto::membership::bootstrap::{
-    Bootstrap, Goal, History, Report, Step, StopReason, diverges,
-};
+use ringlock_proto::membership::bootstrap::{Bootstrap, History, Report, Step, StopReason};
 use ringlock_proto::membership::former_primary::was_bypassed;
-use ringlock_proto::membership::identity::{has_left, stored_view, vouches_for};
-use ringlock_proto::membership::missed_change::latest_known;
-use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
+use ringlock_proto::membership::identity::stored_view;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeStatus, Reply, Request};
 use ringlock_proto::time::Instant;
 
-use crate::cluster::{Plan, home, home_of, member, name};
+use crate::cluster::{home, home_of, member, name};
 use crate::cow::Shared;
 use crate::faults::{self, ask};
-use crate::interrupted_forces::outdated_force;
+
 use crate::lowered_epochs::earlier_view;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Change, Loss, Mutant, Source, at, span, starter_clock};
+use crate::scenario::{Loss, Mutant, Source, at, span, starter_clock};
 use crate::world::{Explored, World};
 
 /// The time from 1970 to 2020, the origin of time-derived epochs.
@@ -96,7 +92,7 @@ pub(crate) fn latest_document<'a>(tables: impl Iterator<Item = &'a LockTable>) -
 }
 
 impl Explored {
-    fn source(&self, who: usize) -> Source {
+    pub(crate) fn source(&self, who: usize) -> Source {
         let source = self.scenario.sources.get(who);
         source.copied().unwrap_or(Source::Memory)
     }
@@ -128,187 +124,6 @@ impl Explored {
     fn observation_time(&self, world: &World) -> Instant {
         let is_early = self.scenario.is(Mutant::ShortBootstrapWait);
         starter_clock(world.tick + u8::from(is_early))
-    }
-
-    /// Derives a starter's goal from the servers that it knows; `None` if it has nothing to do.
-    fn goal(&self, world: &World, who: usize) -> Option<(Goal, Range<usize>)> {
-        let (plan, names_all_nodes) = match self.source(who) {
-            Source::Memory | Source::Follower | Source::DyingLeader => {
-                // A router remembers the newest view, whether or not a node still serves it.
-                let view = self.preferred_view(world, world.decided.last()?);
-                return self.restart_goal(world, &view, span(0));
-            }
-            source @ (Source::EarlierCluster | Source::EarlierClusterWithoutWait) => {
-                return self.restart_goal(world, &earlier_view(source), span(0));
-            }
-            Source::Force(plan) => {
-                // F1: where the abandoned nodes return, they have been emptied.
-                let is_down =
-                    world.losses == self.scenario.losses && world.are_empty(0..plan.nodes.0);
-                if self.scenario.loss.is_some() && !is_down {
-                    return None;
-                }
-                let view = world.decided.last()?;
-                let goal = self.mutated(Goal::force(view, plan.topology()), view);
-                return Some((goal, plan.homes()));
-            }
-            Source::ForceByCommand(plan) => {
-                return Some((self.forced_goal(world, plan)?, plan.homes()));
-            }
-            Source::ForceWithoutView(plan) => {
-                let goal = Goal::force_without_view(plan.topology(), true);
-                return world.are_empty(plan.homes()).then(|| (goal, plan.homes()));
-            }
-            Source::OutdatedForce(plan) => {
-                return Some((outdated_force(world, plan)?, plan.homes()));
-            }
-            Source::ForceWithNewerFile(plan) => {
-                return Some((self.force_with_newer_file(plan), plan.homes()));
-            }
-            Source::ReferredAfterReading(plan) => return self.referred_goal(world, plan),
-            Source::MeetsFormerPrimary => {
-                return self.restart_goal(
-                    world,
-                    &*self.stored(world, self.scenario.plan())?,
-                    span(0),
-                );
-            }
-            Source::OutdatedView(plan) => return self.outdated_goal(world, plan),
-            Source::TwoAddresses(second) => return self.goal_with_second_address(world, second),
-            Source::ForceInChange(plan) => return self.force_in_change(world, plan),
-            Source::File(plan) | Source::FileAfterReading(plan) => (plan, true),
-            Source::Urls(plan) => (plan, false),
-            Source::UrlsOfEmptyServers(plan) => {
-                let goal = Goal::first(plan.topology(), false, false);
-                return world.are_empty(plan.homes()).then(|| (goal, plan.homes()));
-            }
-        };
-        let has_read = matches!(self.source(who), Source::FileAfterReading(_));
-        self.configured_goal(
-            world,
-            plan,
-            names_all_nodes,
-            has_read.then_some(&self.first),
-        )
-    }
-
-    /// Returns the goal of a new process whose file or URLs describe `plan`, and that has `read`
-    /// a view earlier.
-    fn configured_goal(
-        &self,
-        world: &World,
-        plan: Plan,
-        names_all_nodes: bool,
-        read: Option<&View>,
-    ) -> Option<(Goal, Range<usize>)> {
-        let newest = |servers: Range<usize>| {
-            let reachable = servers.filter(|it| !self.scenario.hidden_from_starters.contains(it));
-            let served = reachable.filter_map(|home| faults::served(&world.nodes[home]));
-            served.max().map(|id| self.library.find(id))
-        };
-        let restart = |view: &View| {
-            let configured: Vec<_> = plan.homes().map(|home| (name(home), "")).collect();
-            let may_be_snapshot = !self.is_vouched_for(world, view);
-            let is_refused = diverges(view, &configured) && may_be_snapshot;
-            let min_wait = if names_all_nodes || may_be_snapshot {
-                Goal::wait_after(view, &plan.topology())
-            } else {
-                Duration::ZERO
-            };
-            let restart = self
-                .restart_goal(world, view, min_wait)
-                .filter(|_| !is_refused && !self.awaits_configured_node(world, view, plan))?;
-            Some(self.covering_missed_change(world, view, restart, plan))
-        };
-        if let Some(view) = newest(plan.homes()) {
-            return restart(&view);
-        }
-        let stored = self.stored(world, plan).map(Arc::unwrap_or_clone);
-        let remembered = read.filter(|_| !self.scenario.is(Mutant::ViewForgotten));
-        if let Some(view) = latest_known(stored, [], remembered.cloned()) {
-            if names_all_nodes && self.finishes_force(world, plan) {
-                return Some((Goal::finish_force(&view, plan.topology()), plan.homes()));
-            }
-            let as_stored = restart(&view)?;
-            let is_retired =
-                |home| has_left(&view, name(home), &faults::status(&world.nodes[home]));
-            let as_configured = Goal::configured(&view, plan.topology())
-                .filter(|_| names_all_nodes && !plan.homes().any(is_retired))
-                .map(|goal| (goal, plan.homes()));
-            let (mut goal, servers) = as_configured.unwrap_or(as_stored);
-            goal.cover_remembered(remembered);
-            if self.scenario.is(Mutant::OwnSettingApplies) {
-                goal.requirements.wait =
-                    Goal::first(plan.topology(), true, false).requirements.wait;
-            }
-            return Some((goal, servers));
-        }
-        // D12: an outdated configuration meets a server that has some state.
-        let real = self.scenario.plan();
-        let omits_member = real.homes().any(|home| !plan.homes().contains(&home));
-        let is_outdated = plan.max_ttl < real.max_ttl || omits_member;
-        if is_outdated && read.is_none() && world.are_empty(plan.homes()) {
-            return None;
-        }
-        let mut goal = Goal::first(plan.topology(), names_all_nodes, false);
-        if self.scenario.is(Mutant::NoViewLeaseInFirstStart) {
-            goal.requirements.wait = span(plan.max_ttl);
-        }
-        Some((goal, plan.homes()))
-    }
-
-    fn is_vouched_for(&self, world: &World, view: &View) -> bool {
-        let mut homes = view.members().map(|member| home_of(&member.name));
-        homes.any(|home| vouches_for(&faults::status(&world.nodes[home]), view))
-    }
-
-    pub(crate) fn stored(&self, world: &World, plan: Plan) -> Option<Arc<View>> {
-        // The operator of these scenarios runs an earlier version, which keeps no document.
-        let is_erased = matches!(self.scenario.change, Change::Force { .. });
-        let is_ignored =
-            self.scenario.is(Mutant::StoredViewIgnored) || self.scenario.is(Mutant::RecordIgnored);
-        if is_erased || is_ignored {
-            return None;
-        }
-        latest_document(world.nodes[plan.homes()].iter().map(|table| &**table)).map(Arc::new)
-    }
-
-    pub(crate) fn restart_goal(
-        &self,
-        world: &World,
-        view: &View,
-        min_wait: Duration,
-    ) -> Option<(Goal, Range<usize>)> {
-        let statuses: Vec<NodeStatus> = world.nodes.iter().map(|it| faults::status(it)).collect();
-        let status = |name: &str| {
-            let home = home_of(name);
-            (!self.scenario.hidden_from_starters.contains(&home)).then(|| &statuses[home])
-        };
-        if vote_outlook(view, status) != VoteOutlook::NeedsBootstrap {
-            return None;
-        }
-        let goal = self.mutated(Goal::restart(view, min_wait), view);
-        let first = home(view, view.acceptors().next()?);
-        let count = if self.scenario.is(Mutant::JoiningNodesIgnored) {
-            view.acceptors().len()
-        } else {
-            view.len()
-        };
-        let servers = first..first + count;
-        Some((
-            self.covering_foreign_views(world, goal, servers.clone())?,
-            servers,
-        ))
-    }
-
-    /// Shortens the wait of `goal`, which follows `view`, if the scenario's mutant does.
-    fn mutated(&self, mut goal: Goal, view: &View) -> Goal {
-        if self.scenario.is(Mutant::NoViewLeaseInRestart)
-            || self.scenario.is(Mutant::ShortBootstrapWait)
-        {
-            goal.requirements.wait = view.longest_ttl();
-        }
-        goal
     }
 
     /// The starter's next step.

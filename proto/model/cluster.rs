@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use ringlock_proto::lease::Key;
 use ringlock_proto::membership::data_loss::OnDataLoss;
+use ringlock_proto::membership::identity::stored_view;
 use ringlock_proto::membership::topology::{Node, Topology};
 use ringlock_proto::membership::view::{Nonces, View};
 use ringlock_proto::node::message::ViewId;
@@ -105,6 +106,17 @@ impl Library {
         let mut views = self.0.lock();
         let view = views.entry(id);
         Arc::clone(view.or_insert_with(|| Arc::new(View::read(id, document).unwrap())))
+    }
+
+    /// The view of a stored document.
+    pub(crate) fn stored(&self, document: &str) -> Arc<View> {
+        let known = self
+            .0
+            .lock()
+            .values()
+            .find(|it| **it.document() == *document)
+            .cloned();
+        known.unwrap_or_else(|| self.read(stored_view(document).unwrap().id(), document))
     }
 
     pub(crate) fn store_document(&self, view: &Arc<View>) {

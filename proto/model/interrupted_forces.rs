@@ -2,20 +2,18 @@
 
 use std::ops::Range;
 
-use ringlock_proto::membership::bootstrap::Goal;
-use ringlock_proto::membership::quarantine_record::{QuarantineRecord, remain_after_force};
+use ringlock_proto::membership::quarantine_record::QuarantineRecord;
 use ringlock_proto::node::message::NodeStatus;
 
 use crate::cluster::Plan;
 use crate::deployments::{FORCED_START, ONE_NODE};
-use crate::faults;
-use crate::missed_changes::earlier_view_of;
+
 use crate::properties::{Claim, Seen};
 use crate::scenario::{Aim, Loss, Mutant, Scenario, Source};
 use crate::scenarios::{BASE, each_holds};
-use crate::world::{Explored, World};
+use crate::world::Explored;
 
-const fn nodes(range: Range<usize>) -> Plan {
+pub(crate) const fn nodes(range: Range<usize>) -> Plan {
     Plan {
         nodes: (range.start, range.end),
         ..ONE_NODE
@@ -119,53 +117,10 @@ pub(crate) const FORCE_WITH_NEWER_FILE: Scenario = Scenario {
     ..FORCED_START
 };
 
-/// Returns the goal of a [`Source::OutdatedForce`], once the remaining nodes of `plan` are empty.
-pub(crate) fn outdated_force(world: &World, plan: Plan) -> Option<Goal> {
-    let view = earlier_view_of(nodes(plan.nodes.0..plan.nodes.1 + 1));
-    world
-        .are_empty(plan.homes())
-        .then(|| Goal::force(&view, plan.topology()))
-}
-
 impl Explored {
-    /// Returns the goal of a [`Source::ForceWithNewerFile`] whose file describes `plan`.
-    pub(crate) fn force_with_newer_file(&self, plan: Plan) -> Goal {
-        let view = earlier_view_of(nodes(self.scenario.plan().homes()));
-        let mut goal = Goal::force(&view, nodes(plan.homes()).topology());
-        if !self.scenario.is(Mutant::ConfiguredTimesIgnored) {
-            goal.cover_configuration(&plan.topology(), &[]);
-        }
-        goal
-    }
-
     /// Whether the scenario's mutant keeps coordinators from acting on a server with `status`.
     pub(crate) fn keeps_forced_record(&self, status: &NodeStatus) -> bool {
         self.scenario.is(Mutant::ForcedRecordKept) && has_forced_record(status)
-    }
-
-    /// Whether a process whose file describes `plan` finishes a force.
-    pub(crate) fn finishes_force(&self, world: &World, plan: Plan) -> bool {
-        let servers = world.nodes[plan.homes()].iter();
-        let statuses: Vec<_> = servers.map(|it| faults::status(it)).collect();
-        if self.scenario.is(Mutant::RemainingNodesUncounted) {
-            return statuses.iter().all(has_forced_record);
-        }
-        remain_after_force(&statuses)
-    }
-
-    /// Returns the goal and the servers of a [`Source::ForceInChange`].
-    pub(crate) fn force_in_change(
-        &self,
-        world: &World,
-        plan: Plan,
-    ) -> Option<(Goal, Range<usize>)> {
-        let view = world.decided.last().filter(|it| it.next().is_some())?;
-        let servers = if self.scenario.is(Mutant::LeavingNodesIgnored) {
-            plan.homes()
-        } else {
-            0..plan.nodes.1
-        };
-        Some((Goal::force(view, plan.topology()), servers))
     }
 }
 

@@ -2,18 +2,12 @@
 //!
 //! Where a view from before that reappears, the first view is that of the recreated cluster.
 
-use std::ops::Range;
-
-use ringlock_proto::membership::bootstrap::Goal;
 use ringlock_proto::membership::data_loss::OnDataLoss;
-use ringlock_proto::membership::foreign_views::{ForeignViews, ServerView};
-use ringlock_proto::membership::missed_change::prefers_stored;
 use ringlock_proto::membership::view::View;
 
-use crate::bootstrap::latest_document;
-use crate::cluster::{Plan, home_of, name};
+use crate::cluster::Plan;
 use crate::deployments::{ONE_NODE, ONE_URL_ALONE, STALE_FILE_ALONE};
-use crate::faults;
+
 use crate::properties::{Claim, Seen};
 use crate::scenario::{Aim, Loss, Mutant, Scenario, Source};
 use crate::scenarios::each_holds;
@@ -105,6 +99,20 @@ pub(crate) const RESTARTED_AFTER_RAISE: Scenario = Scenario {
     ..ONE_URL_ALONE
 };
 
+/// Within the operating rules, a view from before a total data loss returns with a higher epoch: in a
+/// paused router and in a snapshot. It has the same servers and times, so exclusion holds even without T11.
+pub(crate) const OLD_VIEW_RETURNS: Scenario = Scenario {
+    name: "an old view with the same servers and times",
+    starters: &[1, 1],
+    sources: &[
+        Source::EarlierSameCluster,
+        Source::File(EARLIER_SNAPSHOT.plan()),
+    ],
+    claims: &[Claim::Exclusion],
+    coverage: &[Seen::Granted, Seen::Again, Seen::Moved],
+    ..EARLIER_SNAPSHOT
+};
+
 /// Returns the last view of the cluster that was lost, as `source` knows it.
 pub(crate) fn earlier_view(source: Source) -> View {
     let plan = match source {
@@ -112,7 +120,9 @@ pub(crate) fn earlier_view(source: Source) -> View {
             on_data_loss: OnDataLoss::Continue,
             ..ONE_NODE
         },
-        Source::MeetsFormerPrimary => SNAPSHOT_ON_FORMER_PRIMARY.plan(),
+        Source::EarlierSameCluster | Source::MeetsFormerPrimary => {
+            SNAPSHOT_ON_FORMER_PRIMARY.plan()
+        }
         _ => ONE_NODE,
     };
     let nonces = plan.nonces(&plan, |_| EARLIER_NONCE.into());
@@ -138,46 +148,17 @@ impl Explored {
         !world.fences.are_none() && epoch <= self.first.id().epoch
             || self.scenario.raises && earlier.any(|it| it.id().epoch >= epoch)
     }
-
-    /// Returns the view from which a router that remembers `known` continues.
-    pub(crate) fn preferred_view(&self, world: &World, known: &View) -> View {
-        let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
-        let is_preferred = |stored: &View| {
-            self.scenario.is(Mutant::HigherEpochPreferred)
-                || prefers_stored(known, stored, |name| statuses.get(home_of(name)))
-        };
-        let stored = latest_document(world.nodes.iter().map(|table| &**table));
-        stored.filter(is_preferred).unwrap_or_else(|| known.clone())
-    }
-
-    /// Makes `goal` cover the foreign views on its servers. `None` if one of them forbids it.
-    pub(crate) fn covering_foreign_views(
-        &self,
-        world: &World,
-        mut goal: Goal,
-        servers: Range<usize>,
-    ) -> Option<Goal> {
-        if self.scenario.is(Mutant::ForeignViewIgnored) {
-            return Some(goal);
-        }
-        let found = servers.filter_map(|home| {
-            Some(ServerView {
-                node: name(home).into(),
-                status: faults::status(&world.nodes[home]),
-                view: latest_document([&*world.nodes[home]].into_iter())?,
-            })
-        });
-        let foreign = ForeignViews::new(goal.known_view.as_ref()?, found);
-        let covered = goal.cover(&foreign, &[]);
-        covered.inspect_err(|_| self.see(Seen::Refused)).ok()?;
-        if self.scenario.is(Mutant::StricterViewOverwritten) {
-            goal.keep_view_on.clear();
-        }
-        Some(goal)
-    }
 }
 
+/// The operating rules suffice without T11.
+const OLD_VIEW_IGNORED: Scenario = Scenario {
+    mutant: Some(Mutant::ForeignViewIgnored),
+    ..OLD_VIEW_RETURNS
+};
+
 each_holds! {
+    an_old_view_of_the_same_cluster_needs_no_safeguard: OLD_VIEW_IGNORED,
+    an_old_view_of_the_same_cluster_breaks_no_claim: OLD_VIEW_RETURNS,
     a_former_primarys_snapshot_breaks_no_claim: SNAPSHOT_ON_FORMER_PRIMARY,
     resumed_routers_without_a_wait_break_no_claim: RESUMED_WITHOUT_WAIT,
     voters_that_restart_after_a_raise_break_no_claim: RESTARTED_AFTER_RAISE,

@@ -9,7 +9,7 @@
 //! - `client`, `actions`, `outcomes`: a client process that runs the driver
 //! - `cluster`, `lease`: nodes, views, and a lease's state in each view
 //! - `coordinator`: drives the state machines that change views
-//! - `bootstrap`: drives a bootstrap
+//! - `decisions`, `bootstrap`: run the recovery decision, and drive the bootstrap that it starts
 //! - `deployments`: failovers, outdated configurations, wrong clocks and durable restarts
 //! - `shared_servers`: evictions, and clusters that continue after a data loss
 //! - `data_age`, `forgotten`: the data age that nodes report to processes with no knowledge of the
@@ -35,6 +35,8 @@
 //! - `split_votes`: simultaneous try-locks (a separate model)
 //! - `bare_majority`: the confirmation of a contended grant (a separate model)
 //! - `late_waiters`: waiters near their deadlines (a separate model)
+//! - `counter_floors`: fences after an empty restart (a separate model)
+//! - `address_checks`: addresses that move to a new primary (a separate model)
 //! - `grace`: scenarios in which a key stays locked for a while after a lapse
 //! - `mid_extend`: scenarios in which a lease ends during an extend
 //! - `wider`: scenarios with wider bounds, run on demand
@@ -49,6 +51,7 @@
 )]
 
 mod actions;
+mod address_checks;
 mod addresses;
 mod bare_majority;
 mod bootstrap;
@@ -56,8 +59,10 @@ mod changes;
 mod client;
 mod cluster;
 mod coordinator;
+mod counter_floors;
 mod cow;
 mod data_age;
+mod decisions;
 mod deployments;
 mod faults;
 mod fences;

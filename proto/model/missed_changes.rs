@@ -1,26 +1,16 @@
 //! Scenarios in which a member or a configuration file has missed a membership change.
 
-use std::ops::Range;
-use std::time::Duration;
-
-use ringlock_proto::membership::bootstrap::Goal;
-use ringlock_proto::membership::missed_change::{
-    is_non_member, latest_known, may_have_joined, may_have_lost_locks, prefers_stored,
-};
-use ringlock_proto::membership::non_members::ReplyPolicy;
 use ringlock_proto::membership::view::View;
-use ringlock_proto::node::message::{NodeErrorKind, NodeState, NodeStatus};
 
-use crate::cluster::{Plan, home_of, name};
+use crate::cluster::Plan;
 use crate::deployments::{
     ONE_NODE, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL, STALE_FILE_ALONE,
 };
 use crate::faults;
 use crate::losses::LOST_AFTER_CHANGE;
 use crate::properties::{Claim, Seen};
-use crate::scenario::{Aim, Loss, Mutant, Scenario, Source, span};
+use crate::scenario::{Aim, Loss, Scenario, Source};
 use crate::scenarios::each_holds;
-use crate::world::{Explored, World};
 
 /// The cluster moves from three nodes to a fourth while the third is cut off. The first two restart
 /// empty, and a process lists the third and the fourth, but cannot reach the fourth.
@@ -216,116 +206,6 @@ pub(crate) const FORCED_WITHOUT_VIEW: Scenario = Scenario {
     coverage: &[Seen::Granted, Seen::Moved],
     ..ONE_URL_ALONE
 };
-
-impl Explored {
-    /// Returns the goal and the servers of a [`Source::ReferredAfterReading`].
-    pub(crate) fn referred_goal(&self, world: &World, plan: Plan) -> Option<(Goal, Range<usize>)> {
-        let nonces = earlier_view_of(plan).nonces();
-        let referral = View::stable(1, plan.topology().named("earlier"), &nonces).unwrap();
-        let retired = NodeStatus {
-            serving: Some(referral.id()),
-            nonce: Some("unlisted".into()),
-            stamped: Some("run-1".into()),
-            incarnation: "run-1".into(),
-        };
-        let remembered = world
-            .decided
-            .last()
-            .filter(|_| !self.scenario.is(Mutant::ViewForgotten));
-        let view = latest_known(
-            Some(referral),
-            [&retired],
-            remembered.map(|it| View::clone(it)),
-        )?;
-        self.restart_goal(world, &view, span(0))
-            .filter(|_| world.are_empty(plan.homes()))
-    }
-
-    /// Whether a process that lists the nodes of `plan` must wait for one that it cannot reach.
-    pub(crate) fn awaits_configured_node(&self, world: &World, view: &View, plan: Plan) -> bool {
-        let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
-        let status = |name: &str| statuses.get(home_of(name));
-        let mut silent = self.scenario.hidden_from_starters.iter();
-        let must_wait = ReplyPolicy::new(view, true, status).is_blocked_by(NodeErrorKind::Timeout)
-            && silent
-                .any(|&home| plan.homes().contains(&home) && is_non_member(view, (name(home), "")));
-        if must_wait {
-            self.see(Seen::Refused);
-        }
-        must_wait && !self.scenario.is(Mutant::UnreachableNodesIgnored)
-    }
-
-    /// Returns the goal of a process that lists the current nodes, and knows only an earlier view
-    /// with the nodes of `plan`.
-    pub(crate) fn outdated_goal(&self, world: &World, plan: Plan) -> Option<(Goal, Range<usize>)> {
-        let current = self.scenario.plan();
-        if self.stored(world, current).is_some() {
-            return None;
-        }
-        let view = earlier_view_of(plan);
-        let restart = self.restart_goal(world, &view, Duration::ZERO)?;
-        Some(self.covering_missed_change(world, &view, restart, current))
-    }
-
-    /// Extends the goal and the servers of a restart of `view` for the configured nodes of `plan`.
-    pub(crate) fn covering_missed_change(
-        &self,
-        world: &World,
-        view: &View,
-        (mut goal, members): (Goal, Range<usize>),
-        plan: Plan,
-    ) -> (Goal, Range<usize>) {
-        if !self.scenario.is(Mutant::ConfiguredNodesIgnored) {
-            goal.cover_missed_change(&plan.topology());
-        }
-        if self.scenario.is(Mutant::OnlyMembersAwaited) {
-            return (goal, members);
-        }
-        let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
-        let status = |name: &str| statuses.get(home_of(name));
-        // The model has one address for each server.
-        let added = plan.homes().filter(|&home| {
-            may_have_joined(view, (name(home), ""), status)
-                && may_have_lost_locks(&statuses[home], &[])
-        });
-        let servers = added.fold(members, |all, home| {
-            all.start.min(home)..all.end.max(home + 1)
-        });
-        (goal, servers)
-    }
-
-    /// Returns the goal of a `force` that continues with the nodes of `plan`, and knows only what
-    /// they report. It abandons the other members of the first view. `None` if it is refused.
-    pub(crate) fn forced_goal(&self, world: &World, plan: Plan) -> Option<Goal> {
-        let statuses: Vec<_> = world.nodes.iter().map(|it| faults::status(it)).collect();
-        let remaining = &statuses[plan.homes()];
-        // F3: these nodes can vote until one of them restarts.
-        remaining
-            .iter()
-            .find(|it| it.standing() == NodeState::Absent)?;
-        let served = self
-            .library
-            .find(remaining.iter().filter_map(|it| it.served()).max()?);
-        let status = |name: &str| {
-            let home = home_of(name);
-            plan.homes().contains(&home).then(|| &statuses[home])
-        };
-        let stored = self
-            .stored(world, plan)
-            .filter(|it| prefers_stored(&served, it, status));
-        let view = stored.unwrap_or(served);
-        // F1: every member that is not abandoned must reply.
-        if view.members().any(|it| {
-            self.scenario
-                .hidden_from_starters
-                .contains(&home_of(&it.name))
-        }) {
-            self.see(Seen::Refused);
-            return None;
-        }
-        Some(Goal::force(&view, plan.topology()))
-    }
-}
 
 each_holds! {
     a_lagging_replica_breaks_no_claim: LAGGING_REPLICA,

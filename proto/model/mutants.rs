@@ -290,6 +290,7 @@ each_is_caught! { Mutant;
     with_a_foreign_ttl_ignored: ForeignViewIgnored in RESUMED_WITH_SHORTER_TTL,
     with_foreign_members_ignored: ForeignViewIgnored in RESUMED_WITH_FEWER_NODES,
     with_a_foreign_prefix_ignored: ForeignViewIgnored in RESUMED_WITH_OTHER_PREFIX,
+    with_an_old_view_restarted_early: ShortBootstrapWait in crate::lowered_epochs::OLD_VIEW_RETURNS,
     with_the_higher_epoch_preferred: HigherEpochPreferred in EARLIER_SNAPSHOT,
     with_a_joining_node_without_the_view: StoredViewIgnored in REJOINING,
     with_a_force_finished_in_parts: RecordIgnored in FORCE_WITH_PARTIAL_FILES,
@@ -385,5 +386,26 @@ mod late_waiters {
 
     each_is_caught! { Mutant;
         with_a_race_for_every_release: AlwaysRaces in LATE_WAITERS,
+    }
+}
+
+/// Mutants of fences after an empty restart.
+mod counter_floors {
+    use crate::counter_floors::{BUSY_SERVER, Mutant, is_caught};
+
+    each_is_caught! { Mutant;
+        without_a_floor: NoFloor in BUSY_SERVER,
+        with_whole_seconds: WholeSeconds in BUSY_SERVER,
+    }
+}
+
+/// Mutants of addresses that move to a new primary.
+mod address_checks {
+    use crate::address_checks::{DEFAULTS, Mutant, is_caught};
+
+    each_is_caught! { Mutant;
+        with_use_ignored: UseIgnored in DEFAULTS,
+        without_confirmation: NoConfirmation in DEFAULTS,
+        with_a_failed_check_leaving: FailureLeaves in DEFAULTS,
     }
 }

@@ -127,6 +127,8 @@ pub(crate) enum Source {
     EarlierCluster,
     /// Like `EarlierCluster`, but that cluster had `on_data_loss = "continue"`.
     EarlierClusterWithoutWait,
+    /// Like `EarlierCluster`, but that cluster had the same two nodes and times.
+    EarlierSameCluster,
     /// A process that bootstraps the latest stored view. During its first attempt, a former primary has
     /// a snapshot from before the cluster was recreated at a lower epoch.
     MeetsFormerPrimary,

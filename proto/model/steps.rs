@@ -16,7 +16,7 @@ use crate::network::{Address, Body, Kind, Message};
 use crate::outcomes::Context;
 use crate::pipeline::{self, Advance};
 use crate::properties::{Claim, Seen, are_apart};
-use crate::scenario::{Change, Loss, Mutant, Scenario, Source, at};
+use crate::scenario::{Change, Loss, Mutant, Scenario, at};
 use crate::transfer::Transfer;
 use crate::world::{Act, Entries, Explored, World};
 
@@ -305,7 +305,7 @@ impl Explored {
                 }
             }),
             Some(Loss::EarlierCluster) => {
-                world.nodes[to] = faults::restored(&earlier_view(Source::EarlierCluster));
+                world.nodes[to] = faults::restored(&earlier_view(self.source(0)));
             }
             Some(Loss::Resync) => world.nodes[to] = faults::resynced(self, to),
             Some(Loss::Evict) => world.nodes[to].update(|table| {

@@ -1,10 +1,12 @@
 //! Cluster membership: views, Paxos on the next view, membership changes, and bootstrap.
 
 mod abort;
+pub mod address_check;
 pub mod bootstrap;
 pub mod change_order;
 pub mod cluster_name;
 pub mod data_loss;
+pub mod decision;
 pub mod foreign_views;
 pub mod former_primary;
 pub mod identity;
@@ -12,8 +14,7 @@ pub mod labels;
 pub mod loss_waits;
 pub mod member_check;
 pub mod missed_change;
-pub mod names;
-pub mod non_members;
+
 mod observation;
 mod obstacle;
 pub mod paxos;

@@ -14,11 +14,12 @@ use parking_lot::Mutex;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::fan_out::{STEP_TIMEOUT, await_handshake};
+use crate::cluster::fan_out::{self, await_handshake};
 use crate::config::{ConfigError, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
-use crate::node::{self, Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Watch};
+use crate::node::{Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
+use crate::proto::membership::address_check::Reached;
 use crate::proto::membership::identity::{
     AliasEvidence, are_from_one_server, differing_databases, identifies, is_listed,
     leads_to_former_primary, names_sentinels, rejects_alias,
@@ -176,7 +177,7 @@ impl AliasedNode {
 
 async fn ask_status(node: &dyn Node) -> Result<NodeStatus, NodeErrorKind> {
     await_handshake(node).await;
-    match node::call(node, Request::Status, clock::now() + STEP_TIMEOUT).await {
+    match fan_out::ask(node, Request::Status).await {
         Ok(Reply::Status(status)) => Ok(*status),
         Ok(_) => Err(NodeErrorKind::Protocol),
         Err(error) => Err(error.kind()),
@@ -299,6 +300,14 @@ impl Node for AliasedNode {
 
     fn was_clock_stepped(&self) -> bool {
         self.current().was_clock_stepped()
+    }
+
+    fn step_timeout(&self) -> Duration {
+        self.alias.step_timeout()
+    }
+
+    fn check_address(&self) -> BoxFuture<'_, Reached> {
+        self.current().check_address()
     }
 
     fn address(&self) -> String {

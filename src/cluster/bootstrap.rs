@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::clock::{self, StallAwareTimeout};
+use crate::clock;
 use crate::cluster::failover::{FailoverWatch, Stop};
-use crate::cluster::fan_out::{STEP_TIMEOUT, ask_all, send_all};
+use crate::cluster::fan_out::{self, ask_all, send_all};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::Listener;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::cluster::timing::idle_interval;
 use crate::error::{Error, NodeCause};
-use crate::node;
-use crate::proto::membership::bootstrap::{Bootstrap, Goal, History, Report, Step, StopReason};
+use crate::proto::membership::bootstrap::{Bootstrap, History, Report, Step, StopReason};
+use crate::proto::membership::decision::Start;
 use crate::proto::membership::identity::stored_view;
 use crate::proto::membership::topology::Node;
 use crate::proto::membership::transition::adopt;
@@ -37,9 +37,6 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How late a leader may initially be before another process takes over. Each process adds a
 /// random delay of up to the same length.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(500);
-
-/// How long a server may take to report the age of its data.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How a bootstrap ended.
 pub(crate) enum Outcome {
@@ -77,22 +74,32 @@ impl FailedPoll {
     }
 }
 
-/// Bootstraps the cluster of `goal` on `servers`, whose `statuses` led to that goal.
+/// Runs the bootstrap `start`, whose nodes are `servers`.
 ///
 /// Cancel safe: any process may continue at any point.
 pub(crate) async fn run(
-    goal: Goal,
+    start: Start,
     servers: &[NodeHandle],
-    statuses: Vec<NodeStatus>,
     registry: &NodeRegistry,
     caller: BootstrapCaller<'_>,
     mut on_wait: impl FnMut(Duration),
 ) -> Result<Outcome, Error> {
+    let statuses: Vec<_> = start
+        .servers
+        .into_iter()
+        .map(|(_, status)| status)
+        .collect();
     let names = servers.iter().map(|server| server.name.to_string());
     let takeover_delay = TAKEOVER_DELAY + TAKEOVER_DELAY.mul_f64(rand::random());
     let (now, proposer) = (clock::now(), random::unique_id());
     let first_reports = reports(servers, statuses.clone(), vec![None; servers.len()]);
-    let mut bootstrap = Bootstrap::new(goal, names.zip(statuses), now, takeover_delay, proposer);
+    let mut bootstrap = Bootstrap::new(
+        start.goal,
+        names.zip(statuses),
+        now,
+        takeover_delay,
+        proposer,
+    );
     // Reuse the caller's fresh statuses. No view is sent before a later poll that also reads each
     // server's history.
     bootstrap.observe(now, now, clock::wall(), first_reports);
@@ -188,8 +195,7 @@ async fn send(
     index: usize,
     request: &Request,
 ) -> Result<(), NodeCause> {
-    let deadline = clock::now() + STEP_TIMEOUT;
-    let reply = node::call(&*servers[index].node, request.clone(), deadline).await;
+    let reply = fan_out::ask(&*servers[index].node, request.clone()).await;
     let reply = reply.map_err(|error| NodeCause::failed(&servers[index].name, error))?;
     bootstrap.on_reply(clock::now(), index, request, &reply);
     if !matches!(reply, Reply::Done | Reply::Promised(_)) {
@@ -235,13 +241,8 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
         let answers = ask_all(servers, |_| Request::PriorState).await;
         let incarnations = bootstrap.incarnations_for_data_age();
         let ages = servers.iter().zip(incarnations);
-        let ages = ages.map(async |(server, incarnation)| {
-            let age = server.node.remembers(incarnation?);
-            StallAwareTimeout::new(LOOKUP_TIMEOUT)
-                .limit(age)
-                .await
-                .flatten()
-        });
+        let ages =
+            ages.map(async |(server, incarnation)| server.node.remembers(incarnation?).await);
         let answers = answers.into_iter().zip(join_all(ages).await);
         for (index, (answer, data_age)) in answers.enumerate() {
             let error = match answer {
@@ -259,16 +260,17 @@ async fn observe(bootstrap: &mut Bootstrap, servers: &[NodeHandle]) -> Result<()
         }
     }
     let snapshot = ClusterSnapshot::poll_all(servers).await;
-    let evicting = snapshot.silent().iter().find(|cause| cause.is_evicting());
-    let Some(statuses) = snapshot.complete() else {
-        let outcome = match (evicting, snapshot.silent().first()) {
+    let silent = snapshot.silent();
+    let evicting = silent.iter().find(|cause| cause.is_evicting());
+    let Some(statuses) = snapshot.statuses().into_iter().collect() else {
+        let outcome = match (evicting, silent.first()) {
             (Some(cause), _) => Outcome::Refused(cause.clone()),
             (None, Some(cause)) => Outcome::Unanswered(cause.clone()),
             (None, None) => Outcome::Interrupted,
         };
         return Err(FailedPoll {
             outcome,
-            has_changed_server: bootstrap.has_changed(&snapshot.statuses),
+            has_changed_server: bootstrap.has_changed(&snapshot.statuses()),
         });
     };
     let reports = reports(servers, statuses, histories);
@@ -323,8 +325,7 @@ async fn send_view(view: &View, name: &str, servers: &[NodeHandle]) -> Result<()
     let Some((server, node)) = server.zip(view.index_of(name)) else {
         return Err(Outcome::Interrupted);
     };
-    let deadline = clock::now() + STEP_TIMEOUT;
-    match node::call(&*server.node, adopt(view, node), deadline).await {
+    match fan_out::ask(&*server.node, adopt(view, node)).await {
         Ok(Reply::Done) => Ok(()),
         Err(error) if error.kind().is_refusal() => {
             Err(Outcome::Refused(NodeCause::failed(&server.name, error)))

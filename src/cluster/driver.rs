@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::fan_out::{STEP_TIMEOUT, send_all};
+use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::node::ReplyTo;
@@ -42,10 +42,10 @@ pub(crate) type Former = (NodeHandle, Nonce);
 pub(crate) fn observe(
     transition: &mut Transition,
     handles: &[NodeHandle],
-    snapshot: &ClusterSnapshot<'_>,
+    snapshot: &ClusterSnapshot,
 ) {
     let now = clock::now();
-    for (handle, status) in handles.iter().zip(&snapshot.statuses) {
+    for (handle, status) in handles.iter().zip(snapshot.statuses()) {
         // C10: a server that two addresses lead to must not be admitted as both nodes.
         let is_ambiguous = |own: &NodeStatus| {
             let same = snapshot
@@ -53,11 +53,7 @@ pub(crate) fn observe(
                 .filter(|(_, it)| it.incarnation == own.incarnation);
             own.standing() == NodeState::Quarantined && same.count() > 1
         };
-        transition.on_status(
-            now,
-            &handle.name,
-            status.clone().filter(|it| !is_ambiguous(it)),
-        );
+        transition.on_status(now, &handle.name, status.filter(|it| !is_ambiguous(it)));
         transition.set_clock_monitored_since(&handle.name, handle.node.clock_watched_since());
         if handle.node.was_clock_stepped() {
             transition.on_clock_step(&handle.name);
@@ -151,21 +147,28 @@ pub(crate) fn referrals(view: &View, former: &[Former]) -> Vec<(NodeHandle, Requ
 pub(crate) fn broadcast_view(view: &View, members: &[NodeHandle], former: &[Former]) {
     let members = members.iter().cloned().zip(0..);
     let adoptions = members.map(|(handle, index)| (handle, adopt(view, NodeIndex::new(index))));
-    let deadline = clock::now() + STEP_TIMEOUT;
+
     for (handle, request) in adoptions.chain(referrals(view, former)) {
-        handle.node.submit(request, deadline, ReplyTo::nobody());
+        handle.node.submit(
+            request,
+            clock::now() + handle.node.step_timeout(),
+            ReplyTo::nobody(),
+        );
     }
 }
 
 /// Sends a decided view to its members, except those that serve it according to `snapshot`. They
 /// would ignore it (N12), and the document grows with the cluster.
-pub(crate) fn catch_up(view: &View, members: &[NodeHandle], snapshot: &ClusterSnapshot<'_>) {
-    let deadline = clock::now() + STEP_TIMEOUT;
+pub(crate) fn catch_up(view: &View, members: &[NodeHandle], snapshot: &ClusterSnapshot) {
     for (handle, index) in members.iter().zip(0..) {
         let status = snapshot.status(&handle.name);
         if status.is_none_or(|status| status.served() != Some(view.id())) {
             let request = adopt(view, NodeIndex::new(index));
-            handle.node.submit(request, deadline, ReplyTo::nobody());
+            handle.node.submit(
+                request,
+                clock::now() + handle.node.step_timeout(),
+                ReplyTo::nobody(),
+            );
         }
     }
 }

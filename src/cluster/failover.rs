@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::clock;
-use crate::cluster::documents;
+
 use crate::cluster::fan_out::{await_handshake, send_all};
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
@@ -18,7 +18,7 @@ use crate::proto::membership::bootstrap::{Bootstrap, CheckResult, FailoverChecks
 use crate::proto::membership::former_primary;
 use crate::proto::membership::identity::names_sentinels;
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{Answer, Reply, Request};
+use crate::proto::node::message::{Answer, NodeState, Reply, Request};
 use crate::proto::time::Instant;
 use crate::runtime::random::fresh_nonce;
 use crate::telemetry::events;
@@ -129,6 +129,26 @@ impl<'a> FailoverWatch<'a> {
     }
 }
 
+/// Stops the former primaries before a router that does not bootstrap quarantines a member: a later
+/// bootstrap counts the time in quarantine, and may no longer find them (T9). Returns a later view that
+/// one of them knew.
+pub(crate) async fn before_quarantine(
+    view: &View,
+    handles: &[NodeHandle],
+    members: &ClusterSnapshot,
+) -> Option<View> {
+    let is_absent = |name| {
+        members
+            .status(name)
+            .is_some_and(|it| it.standing() == NodeState::Absent)
+    };
+    if members.can_vote(view) || !view.members().any(|it| is_absent(&it.name)) {
+        return None;
+    }
+    let stored = stop_former_primaries(handles, Stop::All).await.result.view;
+    stored.filter(|stored| stored.id().epoch > view.id().epoch)
+}
+
 /// Quarantines each former primary of `members`. The new nonce also voids a view that a bootstrap
 /// is about to send to such a server.
 pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -> Stopped {
@@ -156,14 +176,14 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
     let answers = send_all(requests).await;
     let was_serving = answers.iter().any(has_changed)
         || before
-            .statuses
+            .statuses()
             .iter()
             .any(|it| former_primary::may_serve(it.as_ref()));
     let rejections = asked.iter().zip(answers).filter_map(|(server, answer)| {
         before.status(&server.name)?.served()?;
         Some(NodeCause::failed(&server.name, answer.err()?))
     });
-    let failures = before.silent().iter().cloned().chain(rejections);
+    let failures = before.silent().into_iter().chain(rejections);
     // A server that was demoted during this check restarts the wait, but grants nothing anymore.
     let failures = failures.filter(|it| !it.is_replica()).collect();
     let view = latest_view(&before).await;
@@ -189,10 +209,12 @@ pub(crate) async fn stop_former_primaries(members: &[NodeHandle], which: Stop) -
 
 /// Returns the latest view on the `servers`. One that has rejected its quarantine still serves its
 /// view, and one that fails does not hide the views of the others.
-async fn latest_view(servers: &ClusterSnapshot<'_>) -> Option<View> {
+async fn latest_view(servers: &ClusterSnapshot) -> Option<View> {
     let reads = servers
         .answers()
-        .map(|server| documents::read(vec![server]));
+        .map(|(server, _)| servers.read(|poll| poll.views(|name, _| *server.name == *name)));
     let found = join_all(reads).await.into_iter().flatten().flatten();
-    found.map(|it| it.view).max_by_key(View::id)
+    found
+        .map(|it| Arc::unwrap_or_clone(it.view))
+        .max_by_key(View::id)
 }

@@ -8,21 +8,24 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::nodes::NodeHandle;
+use crate::config::timeouts::MAX_STEP_TIMEOUT;
 use crate::node::{self, Node};
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
 
-/// How long a node may take to reply.
-pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for a new connection, in [step timeouts](Node::step_timeout).
+const HANDSHAKE_STEPS: u32 = 3;
 
-/// How long to wait for a new connection to a distant node, which takes several round trips.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Sends one membership request.
+pub(crate) async fn ask(node: &dyn Node, request: Request) -> Answer {
+    node::call(node, request, clock::now() + node.step_timeout()).await
+}
 
 /// Waits for a [handshake](Node::handshake_ended) of `node`, which would otherwise use up the timeout
 /// of the next request.
 pub(crate) async fn await_handshake(node: &dyn Node) {
-    StallAwareTimeout::new(HANDSHAKE_TIMEOUT)
+    StallAwareTimeout::new(HANDSHAKE_STEPS * node.step_timeout())
         .limit(node.handshake_ended())
         .await;
 }
@@ -50,7 +53,7 @@ pub(crate) async fn ask_all(
 pub(crate) async fn send_all(
     requests: impl IntoIterator<Item = (NodeHandle, Request)>,
 ) -> Vec<Answer> {
-    gather(requests.into_iter().collect(), |_| STEP_TIMEOUT).await
+    gather(requests.into_iter().collect(), |_| MAX_STEP_TIMEOUT).await
 }
 
 /// Sends each node its request. Once a majority has replied, the rest get their usual reply time
@@ -64,7 +67,12 @@ pub(super) async fn gather(
         .iter()
         .map(|(handle, _)| Some(sent_at + handle.reply_time.for_request()))
         .collect();
-    let deadline = sent_at + STEP_TIMEOUT;
+    let limit = requests
+        .iter()
+        .map(|(it, _)| it.node.step_timeout())
+        .max()
+        .unwrap_or_default();
+    let deadline = sent_at + limit;
     let silent = || Err(NodeError::new(NodeErrorKind::Timeout, "no answer yet"));
     let mut answers: Vec<Answer> = requests.iter().map(|_| silent()).collect();
     let enough = majority(requests.len());
@@ -75,7 +83,7 @@ pub(super) async fn gather(
         })
         .collect();
     let mut timeout = StallAwareTimeout::until(deadline);
-    let (mut answered, mut left) = (0, STEP_TIMEOUT);
+    let (mut answered, mut left) = (0, limit);
     while let Some(Some((index, answer))) = timeout.limit(calls.next()).await {
         answered += usize::from(answer.is_ok());
         left = left.min(grace(&answer));

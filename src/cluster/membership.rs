@@ -9,8 +9,8 @@ use futures_util::future::AbortHandle;
 use parking_lot::Mutex;
 
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
-use crate::cluster::options::ConnectOptions;
 use crate::cluster::registry::NodeRegistry;
+use crate::proto::membership::decision::Knowledge;
 use crate::proto::membership::view::View;
 use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::events;
@@ -21,8 +21,8 @@ use crate::telemetry::stats::Counters;
 /// Dropping the `Membership` aborts the reconciler and closes every node.
 pub(crate) struct Membership {
     registry: Arc<NodeRegistry>,
-    /// The settings with which the router connects, or has connected.
-    pub(crate) options: ArcSwap<ConnectOptions>,
+    /// The router's configuration, with the names and the key prefix that its connect has learned.
+    known: ArcSwap<Knowledge>,
     /// Read by every call on every thread. `ArcSwap` keeps readers from contending on a cache line.
     current: ArcSwap<ViewNodes>,
     /// Held while the view is switched.
@@ -39,7 +39,7 @@ impl Membership {
     /// no nodes. `on_change` is called after each switch to a newer view, and must not block.
     pub(crate) fn new(
         configured: View,
-        options: ConnectOptions,
+        known: Knowledge,
         registry: Arc<NodeRegistry>,
         counters: Arc<Counters>,
         on_change: impl Fn() + Send + Sync + 'static,
@@ -47,7 +47,7 @@ impl Membership {
         let nodes = ViewNodes::new(Arc::new(configured), Vec::new(), Arc::default());
         Arc::new(Self {
             registry,
-            options: ArcSwap::from_pointee(options),
+            known: ArcSwap::from_pointee(known),
             current: ArcSwap::from_pointee(nodes),
             switching: Mutex::default(),
             counters,
@@ -58,10 +58,10 @@ impl Membership {
     }
 
     /// Installs the view that the connect has found.
-    pub(crate) fn set_connected(&self, nodes: ViewNodes, options: ConnectOptions) {
+    pub(crate) fn set_connected(&self, nodes: ViewNodes, known: Knowledge) {
         let view = &nodes.view;
         self.counters.meter.moved(view.id(), view.next().is_some());
-        self.options.store(Arc::new(options));
+        self.known.store(Arc::new(known));
         self.current.store(Arc::new(nodes));
     }
 
@@ -73,6 +73,11 @@ impl Membership {
     /// Calls `read` with the nodes of the current view, without cloning the `Arc`.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&ViewNodes) -> T) -> T {
         read(&self.current.load())
+    }
+
+    /// Returns what the router knows while it uses the view of `nodes`.
+    pub(crate) fn knowledge(&self, nodes: &ViewNodes) -> Knowledge {
+        self.known.load().with_view(Some(Arc::clone(&nodes.view)))
     }
 
     pub(crate) fn registry(&self) -> &Arc<NodeRegistry> {

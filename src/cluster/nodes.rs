@@ -26,9 +26,6 @@ use crate::proto::quorum::{Placement, majority};
 use crate::proto::time::Instant;
 use crate::telemetry::metrics::NodeMeter;
 
-/// The timeout for a refresh of the cluster state, long enough for the slowest refresh.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// A node with its name and metrics.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeHandle {
@@ -151,7 +148,7 @@ impl ViewNodes {
         if self.newest().is_some() {
             return Ok(true);
         }
-        let limit = clock::now() + REFRESH_TIMEOUT;
+        let limit = clock::now() + self.refresh_timeout();
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
         let refreshed = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
         match refreshed.error {
@@ -170,6 +167,16 @@ impl ViewNodes {
         let is_outdated = refusals.iter().any(|it| self.may_be_outdated(it));
         let is_disconnected = refusals.iter().any(|(_, it)| it.is_disconnect());
         Ok(is_outdated && self.catch_up(deadline).await? || is_disconnected)
+    }
+
+    /// Returns how long a refresh of the cluster state may take: a poll, and the fetch of a document.
+    pub(crate) fn refresh_timeout(&self) -> Duration {
+        2 * self
+            .handles
+            .iter()
+            .map(|it| it.node.step_timeout())
+            .max()
+            .unwrap_or_default()
     }
 
     pub(crate) fn handles(&self) -> &[NodeHandle] {

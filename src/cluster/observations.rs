@@ -7,6 +7,7 @@ use crate::cluster::driver;
 use crate::cluster::nodes::{Returning, ViewNodes};
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::cluster::timing::MAX_PROPOSAL_DELAY;
+use crate::proto::membership::decision::Document;
 use crate::proto::membership::identity::is_listed;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::transition::Transition;
@@ -27,11 +28,18 @@ pub(crate) fn record_service(view_nodes: &ViewNodes, transition: &mut Transition
 pub(crate) fn record(
     view_nodes: &ViewNodes,
     transition: &mut Transition,
-    snapshot: &ClusterSnapshot<'_>,
+    snapshot: &ClusterSnapshot,
 ) {
     let (view, handles) = (&view_nodes.view, view_nodes.handles());
     driver::observe(transition, handles, snapshot);
-    for ((handle, status), node) in handles.iter().zip(&snapshot.statuses).zip(0..) {
+    for server in snapshot.servers.iter().filter(|it| it.served().is_some()) {
+        if let Some(Document::View(other)) = server.document.get()
+            && other.cluster() != view.cluster()
+        {
+            events::foreign(other.id());
+        }
+    }
+    for ((handle, status), node) in handles.iter().zip(snapshot.statuses()).zip(0..) {
         if status.as_ref().and_then(|status| status.served()) == Some(view.id()) {
             (view_nodes.confirmations).record(NodeIndex::new(node), snapshot.asked_at);
         }
@@ -56,7 +64,7 @@ pub(crate) fn record(
 /// Returns a member whose server serves another view under an unlisted nonce, and that view.
 pub(crate) fn foreign_member(
     view: &View,
-    snapshot: &ClusterSnapshot<'_>,
+    snapshot: &ClusterSnapshot,
 ) -> Option<(NodeIndex, ViewId)> {
     view.indices().find_map(|node| {
         let status = snapshot.status(&view.member(node).name)?;

@@ -8,10 +8,9 @@ use futures_util::stream::FuturesUnordered;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::fan_out::STEP_TIMEOUT;
+use crate::cluster::fan_out;
 use crate::cluster::nodes::NodeHandle;
 use crate::error::Error;
-use crate::node;
 use crate::proto::backoff::Backoff;
 use crate::proto::membership::paxos::{BallotOutcome, Proposal, Proposer};
 use crate::proto::membership::view::View;
@@ -84,11 +83,10 @@ pub(crate) async fn decide(
 async fn run_ballot(mut decision: Proposer, handles: &[NodeHandle]) -> BallotOutcome {
     let mut call = decision.start();
     while let Some(request) = call.ask.take() {
-        let deadline = clock::now() + STEP_TIMEOUT;
         let acceptors: Vec<NodeIndex> = decision.acceptors().collect();
         let ask = |from: NodeIndex| {
             let (node, request) = (Arc::clone(&handles[from.get()].node), request.clone());
-            async move { (from, node::call(&*node, request, deadline).await) }
+            async move { (from, fan_out::ask(&*node, request).await) }
         };
         let mut answers: FuturesUnordered<_> = acceptors.into_iter().map(ask).collect();
         while let Some((from, answer)) = answers.next().await {

@@ -17,7 +17,7 @@
 //!
 //! # States
 //!
-//! Each check derives the cluster's state from the replies. The first matching row applies.
+//! Each check executes the recovery [`decision`]. The first matching row applies.
 //!
 //! | state | action | rules |
 //! |---|---|---|
@@ -58,29 +58,29 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::{abortable, join};
+
 use crate::clock;
-use crate::cluster::fan_out::STEP_TIMEOUT;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
-use crate::cluster::options::ConnectOptions;
+use crate::config::timeouts::MIN_STEP_TIMEOUT;
+
+use crate::cluster::failover::before_quarantine;
 use crate::cluster::proposer::Vote;
-use crate::cluster::recheck::{
-    Found, ask_other_nodes, before_quarantine, check_members, restart_context,
-};
 use crate::cluster::refresh::RefreshSignal;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::restart::RestartContext;
+
 use crate::cluster::restart_task::RestartTask;
-use crate::cluster::snapshot::ClusterSnapshot;
+use crate::cluster::surveyor::Surveyor;
 use crate::cluster::timing::{
     MAX_BACKOFF_EXPONENT, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects, idle_interval,
     proposal_jitter,
 };
-use crate::cluster::{driver, locked_out, observations, proposer};
-use crate::config::Init;
+use crate::cluster::{address_check, driver, locked_out, observations, proposer};
 use crate::error::{Cause, Error, KeptOut};
+use crate::proto::membership::decision::{self, Blocker, Caller, Decision, Group, Update};
 use crate::proto::membership::loss_waits::waits_after_loss;
-use crate::proto::membership::recovery::{BOOTSTRAP_EPOCH_GAP, VoteOutlook, vote_outlook};
+use crate::proto::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::proto::membership::transition::{Action, Goal, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
@@ -97,7 +97,7 @@ const READMISSION_TIMEOUT: Duration = Duration::from_millis(500);
 struct Reconciler {
     refresh: Arc<RefreshSignal>,
     registry: Arc<NodeRegistry>,
-    options: ConnectOptions,
+
     membership: Weak<Membership>,
     /// The random delay before a proposal, which lets another router propose first.
     proposal_timer: ProposalTimer,
@@ -108,10 +108,11 @@ struct Reconciler {
 }
 
 /// Spawns the reconciler on the current runtime. The task is aborted when `membership` is dropped.
-pub(crate) fn start(membership: &Arc<Membership>, options: ConnectOptions) {
-    let reconciler = Reconciler::new(membership, options);
+pub(crate) fn start(membership: &Arc<Membership>) {
+    let reconciler = Reconciler::new(membership);
     let refresh = Arc::clone(&reconciler.refresh);
-    let (run, abort) = futures_util::future::abortable(reconciler.run());
+    let addresses = address_check::run(Arc::downgrade(membership));
+    let (run, abort) = abortable(join(reconciler.run(), addresses));
     membership.set_reconciler(abort);
     // However the task ends, close the signal so that no caller waits for a check forever.
     task::spawn(async { _ = run.await }, move || refresh.close());
@@ -129,11 +130,10 @@ struct NextStep {
 }
 
 impl Reconciler {
-    fn new(membership: &Arc<Membership>, options: ConnectOptions) -> Self {
+    fn new(membership: &Arc<Membership>) -> Self {
         Self {
             refresh: Arc::clone(&membership.current().refresh),
             registry: Arc::clone(membership.registry()),
-            options,
             membership: Arc::downgrade(membership),
             proposal_timer: ProposalTimer::default(),
             bootstrap: RestartTask::default(),
@@ -290,7 +290,7 @@ impl Reconciler {
     /// view.
     async fn check(
         &mut self,
-        view_nodes: &ViewNodes,
+        view_nodes: &Arc<ViewNodes>,
         transition: &mut Transition,
     ) -> Result<NextStep, Error> {
         let deadline = clock::now() + READMISSION_TIMEOUT;
@@ -308,42 +308,47 @@ impl Reconciler {
     /// Polls the members once, and takes the action for the cluster's state (see the module docs).
     async fn poll(
         &mut self,
-        view_nodes: &ViewNodes,
+        view_nodes: &Arc<ViewNodes>,
         transition: &mut Transition,
     ) -> Result<NextStep, Error> {
-        let known = view_nodes.view.id();
+        let (view, registry) = (&view_nodes.view, Arc::clone(&self.registry));
+        let known = self
+            .membership
+            .upgrade()
+            .ok_or(Error::Closed)?
+            .knowledge(view_nodes);
         observations::record_service(view_nodes, transition);
-        let is_starting = self.bootstrap.is_running();
-        let snapshot = match check_members(view_nodes, &self.registry, is_starting).await? {
-            Found::Later(view) => return self.follow(*view),
-            Found::Current(snapshot) => snapshot,
+        let caller = Caller::Running {
+            was_confirmed: view_nodes.confirmations.was_ever_confirmed(view),
+            is_bootstrapping: self.bootstrap.is_running(),
         };
-        // O3: a newer view exists in a format that this version cannot read. Fail instead of
-        // repairing the cluster according to an outdated view.
-        snapshot.check_format_version(Some(known))?;
-        // V5: following this view would make fencing tokens decrease, and ignoring it would leave
-        // this router unable to lock.
-        if let Some(other) = snapshot.recreated_view(&view_nodes.view).await {
-            return self.raise(other, known).await;
-        }
-        // D12: every member of this router's view may have been retired since. Look for a newer
-        // view first, or a bootstrap could create a second cluster on the retired servers.
-        if let Some(newer) = ask_other_nodes(&view_nodes.view, &snapshot, &self.registry).await {
-            return self.follow(newer);
-        }
-        observations::record(view_nodes, transition, &snapshot);
+        let mut surveyor = Surveyor::new(&registry, Some(Arc::clone(view_nodes)));
+        let decision = match surveyor.decide(&known, &caller).await? {
+            Decision::Learn(Update::View(later)) => {
+                return self.follow(Arc::unwrap_or_clone(later));
+            }
+            Decision::Raise(other) => {
+                return self.raise(Arc::unwrap_or_clone(other), view.id()).await;
+            }
+            Decision::Refuse(
+                it @ (decision::Refusal::Topology(_) | decision::Refusal::Unread(_)),
+            ) => return Err(it.into()),
+            decision => decision,
+        };
+        let snapshot = surveyor.snapshot(Group::Members);
+        observations::record(view_nodes, transition, snapshot);
         // P5: this router's leases cannot move to a joining node that denies its user, and would be
         // lost if the change completed.
         if let Some(view) = locked_out::roll_back(view_nodes).await? {
             return self.distribute(view_nodes, view);
         }
-        let context = restart_context(view_nodes, &snapshot, &self.registry).await?;
+
         // T1: the bootstrap needs its own nonce on every member. Quarantining a member here could
         // replace that nonce and make the bootstrap repeat its work.
         //
         // T5: quarantine the members that a failed bootstrap has skipped, or a process with a
         // partial node list could create a second cluster there.
-        if self.assess_recovery(view_nodes, &snapshot, &context)
+        if self.recover(view_nodes, decision, &surveyor)
             && !self.bootstrap.has_skipped_members(transition)
         {
             return Ok(self
@@ -352,17 +357,17 @@ impl Reconciler {
         }
         // T5: no node serves this view, so it may come from an old snapshot. A quarantine would
         // record the view on the server (T2), and other processes would then trust it.
-        if self.options.is_for_force && snapshot.newest().is_none() {
+        if known.is_for_force && snapshot.newest().is_none() {
             return Ok(NextStep::default());
         }
         // T9: stop former primaries first. A later bootstrap counts the time in quarantine toward
         // its wait, which is only safe if they granted nothing during that time.
         if let Some(later) =
-            before_quarantine(&view_nodes.view, view_nodes.handles(), &snapshot).await
+            before_quarantine(&view_nodes.view, view_nodes.handles(), snapshot).await
         {
             return self.follow(later);
         }
-        transition.set_foreign_views(context.foreign);
+        transition.set_foreign_views(surveyor.survey.foreign_views(view)?);
         if snapshot.can_vote(&view_nodes.view) {
             observations::announce_waits(transition, &mut self.announced);
         }
@@ -374,7 +379,8 @@ impl Reconciler {
     async fn await_quick_bootstrap(&mut self, view: &View, transition: &Transition) -> NextStep {
         let mut next_step = NextStep::default();
         if !waits_after_loss(view) {
-            let started = clock::within(Some(clock::now() + STEP_TIMEOUT), self.bootstrap.join());
+            let started =
+                clock::within(Some(clock::now() + MIN_STEP_TIMEOUT), self.bootstrap.join());
             let ended = started.await.flatten();
             next_step.made_progress = ended.is_some_and(|it| self.on_bootstrap_end(it));
             let is_due = next_step.made_progress || self.bootstrap.has_skipped_members(transition);
@@ -407,34 +413,44 @@ impl Reconciler {
 
     /// If the cluster cannot vote, records the reason for callers' errors, and starts a bootstrap if
     /// one is needed and allowed. Returns true in that last case.
-    fn assess_recovery(
+    fn recover(
         &mut self,
         view_nodes: &ViewNodes,
-        snapshot: &ClusterSnapshot<'_>,
-        context: &RestartContext,
+        decision: Decision,
+        surveyor: &Surveyor<'_>,
     ) -> bool {
-        let why = match vote_outlook(&view_nodes.view, |name| snapshot.status(name)) {
-            VoteOutlook::Votes if snapshot.can_vote(&view_nodes.view) => None,
-            VoteOutlook::Votes => Some(KeptOut::TooFewAnswer),
-            // T6: an unreachable member may still grant locks or know a newer view, so a bootstrap
-            // must wait for it.
-            VoteOutlook::Awaits(nodes) => Some(KeptOut::Awaits { nodes }),
-            VoteOutlook::NeedsForce(obstacle) => Some(KeptOut::needs_force(&obstacle)),
-            VoteOutlook::NeedsBootstrap => {
-                let mut goal = self.options.goal_after_loss(view_nodes);
-                Some(match goal.cover(&context.foreign, &[]) {
-                    Err(conflict) => KeptOut::NeedsForce {
-                        reason: conflict.to_string(),
-                    },
-                    Ok(()) if self.options.init == Init::Never => KeptOut::needs_init(),
-                    Ok(()) => {
-                        self.bootstrap
-                            .spawn(view_nodes, context, goal, &self.registry);
-                        KeptOut::StartsAnew { remaining: None }
-                    }
-                })
+        use decision::Refusal::{Conflict, ForeignMember, MajorityLost};
+
+        let bootstrapping = Some(KeptOut::StartsAnew { remaining: None });
+        let why = match decision {
+            Decision::Wait(Blocker::TooFewVoters) => Some(KeptOut::TooFewAnswer),
+            Decision::Wait(Blocker::Silent { failures, .. }) => Some(KeptOut::Awaits {
+                nodes: failures.iter().map(|(name, _)| name.to_string()).collect(),
+            }),
+            Decision::Wait(_) => {
+                if !self.bootstrap.is_running() {
+                    self.refresh.wake();
+                }
+                bootstrapping
             }
+            Decision::Refuse(ForeignMember(obstacle)) => Some(KeptOut::needs_force(&obstacle)),
+            Decision::Refuse(Conflict(conflict)) => Some(KeptOut::NeedsForce {
+                reason: conflict.to_string(),
+            }),
+            Decision::Refuse(MajorityLost) => Some(KeptOut::needs_init()),
+            Decision::Refuse(refusal) => {
+                self.bootstrap.fail(refusal.into());
+                bootstrapping
+            }
+            Decision::Bootstrap(start) => {
+                let servers = surveyor.handles(&start);
+                self.bootstrap
+                    .spawn(&view_nodes.view, *start, servers, &self.registry);
+                bootstrapping
+            }
+            _ => None,
         };
+        let snapshot = surveyor.snapshot(Group::Members);
         let is_bootstrapping = matches!(why, Some(KeptOut::StartsAnew { .. }));
         let due = self.bootstrap.wait_deadline();
         view_nodes.set_outlook(why.map(|why| Outlook {

@@ -125,7 +125,7 @@ impl NodeRegistry {
     pub(crate) fn rename(
         &self,
         names: &[(Arc<str>, String)],
-        seeds: &ClusterSnapshot<'_>,
+        seeds: &ClusterSnapshot,
     ) -> Result<(), ConfigError> {
         let mut contents = self.0.lock();
         for (own, served) in names {
@@ -175,7 +175,7 @@ impl NodeRegistry {
     pub(crate) async fn verify_aliases(
         &self,
         view: &View,
-        snapshot: &ClusterSnapshot<'_>,
+        snapshot: &ClusterSnapshot,
     ) -> Result<bool, ConfigError> {
         let aliased: Vec<_> = {
             let contents = self.0.lock();

@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::clock;
-use crate::cluster::bootstrap::{BootstrapCaller, Outcome};
-use crate::cluster::nodes::ViewNodes;
+use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
+use crate::cluster::nodes::NodeHandle;
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::restart::{RestartContext, restart};
+
 use crate::error::Error;
-use crate::proto::membership::bootstrap::Goal;
+use crate::proto::membership::decision::Start;
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::transition::{Action, Transition};
 use crate::proto::membership::view::View;
@@ -69,30 +69,29 @@ impl RestartTask {
     /// new epoch is above this router's, so that fencing tokens keep increasing (T4).
     pub(super) fn spawn(
         &mut self,
-        view_nodes: &ViewNodes,
-        context: &RestartContext,
-        goal: Goal,
+        view: &View,
+        start: Start,
+        servers: Vec<NodeHandle>,
         registry: &Arc<NodeRegistry>,
     ) {
         if self.is_running() || clock::now() < self.retry_at {
             return;
         }
         self.failure = None;
-        events::majority_lost(view_nodes.view.id());
+        events::majority_lost(view.id());
         let wait_deadline = Arc::clone(&self.wait_deadline);
         let listener = Listener::new(move |progress| {
             if let ConnectProgress::Waiting { remaining } = progress {
                 *wait_deadline.lock() = Some(clock::now() + *remaining);
             }
         });
-        let (view, handles) = (Arc::clone(&view_nodes.view), view_nodes.handles().to_vec());
-        let (registry, others) = (Arc::clone(registry), context.possible_members.clone());
+        let (is_waiting, registry) = (!waits_after_loss(view), Arc::clone(registry));
         self.task.spawn(async move {
             let caller = BootstrapCaller {
                 listener: &listener,
-                is_waiting: !waits_after_loss(&view),
+                is_waiting,
             };
-            restart(&view, &handles, others, goal, &registry, caller).await
+            bootstrap::run(start, &servers, &registry, caller, drop).await
         });
     }
 
@@ -107,9 +106,16 @@ impl RestartTask {
             Ok(Ok(Outcome::Refused(cause))) => Error::InitRefused(cause),
             Ok(Err(error)) => error,
         };
-        events::first_start_failed(&error);
-        self.retry_at = clock::now() + RETRY_DELAY;
-        self.failure = Some(error.clone());
+        self.fail(error.clone());
         Some(Err(error))
+    }
+
+    /// Records that a bootstrap has failed, or could not begin.
+    pub(super) fn fail(&mut self, error: Error) {
+        if clock::now() >= self.retry_at {
+            events::first_start_failed(&error);
+            self.retry_at = clock::now() + RETRY_DELAY;
+            self.failure = Some(error);
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! How a configured topology differs from the one that a cluster serves.
 
-use crate::config::Config;
+use crate::config::{Config, Init, NodeConfig, OnMismatch};
+use crate::proto::membership::decision::{Knowledge, Source};
 use crate::proto::membership::topology::Topology;
 use crate::proto::membership::topology_diff::differences;
 
@@ -10,6 +11,25 @@ impl Config {
     /// clients may reach the same node at different addresses.
     pub fn layout(&self) -> Topology {
         self.topology(|_| String::new())
+    }
+
+    /// Returns what a new process with this configuration knows. `address` returns a node's address.
+    pub fn knowledge(&self, address: impl Fn(&NodeConfig) -> String) -> Knowledge {
+        let source = match self.router.on_mismatch {
+            _ if self.only_seeds => Source::Urls,
+            OnMismatch::Follow => Source::File,
+            OnMismatch::Refuse => Source::StrictFile,
+        };
+        let on_data_loss = self.force_on_data_loss.unwrap_or(self.router.on_data_loss);
+        let mut known = Knowledge::new(
+            self.topology(address).with_on_data_loss(on_data_loss),
+            source,
+        );
+        known.may_bootstrap = self.router.init != Init::Never;
+        known.is_unused = self.router.init == Init::Now;
+        known.adopts_key_prefix = self.adopts_key_prefix();
+        known.is_for_force = self.force_on_data_loss.is_some();
+        known
     }
 
     /// Returns the differences from `served`, each as a sentence without a final period. The list

@@ -28,6 +28,10 @@ impl NodeCause {
         }
     }
 
+    pub(crate) fn from_failure((node, error): (Arc<str>, NodeError)) -> Self {
+        Self::failed(&node, error)
+    }
+
     /// Returns true if the failure may clear without manual intervention.
     pub(crate) fn is_transient(&self) -> bool {
         let Cause::Failed(error) = &self.cause else {
@@ -114,7 +118,7 @@ impl fmt::Display for Cause {
             ),
             Self::OtherView(view) => write!(
                 f,
-                "serves view {view} (if this persists after a `ringlock force`, restart this process)"
+                "serves another view, {view}: try again, and restart this process if that persists"
             ),
             Self::NoView => f.write_str(
                 "serves no view: it is sealed, is new, or has lost data; `ringlock status` shows what it waits for",
@@ -193,18 +197,18 @@ impl fmt::Display for KeptOut {
                 "lost its data, and will be readmitted when most nodes of the cluster answer",
             ),
             Self::StartsAnew { remaining: None } => f.write_str(
-                "half or more of the nodes lost their data: the cluster is being bootstrapped",
+                "a restart or failover may have lost locks: the cluster is being bootstrapped",
             ),
             Self::StartsAnew {
                 remaining: Some(span),
             } => write!(
                 f,
-                "half or more of the nodes lost their data: the cluster will be bootstrapped in {:?}",
+                "a restart or failover may have lost locks: the cluster will be bootstrapped in {:?}",
                 whole_millis(*span)
             ),
             Self::Awaits { nodes } => write!(
                 f,
-                "half or more of the nodes lost their data: the cluster will be bootstrapped when {} can be reached too; if that never happens, see `ringlock force`",
+                "a restart or failover may have lost locks: the cluster will be bootstrapped when {} can be reached too; if that never happens, see `ringlock force`",
                 nodes.join(", ")
             ),
             Self::Refused { node, error } => write!(
@@ -212,7 +216,7 @@ impl fmt::Display for KeptOut {
                 "cannot serve, because the server of node {node} refuses ringlock's writes: {error}"
             ),
             Self::NeedsForce { reason } => {
-                write!(f, "half or more of the nodes lost their data and {reason}")
+                write!(f, "a restart or failover may have lost locks, and {reason}")
             }
         }
     }

@@ -72,7 +72,7 @@ impl fmt::Display for Reached {
         f.write_str(match self.0 {
             0 => "no node of the cluster can be reached",
             _ => {
-                "too few nodes serve a view, and some cannot be reached; a bootstrap needs all of them (for a node that is permanently lost and does not run elsewhere, start an empty server at its address, or see `ringlock force --help`; during a force, keep the abandoned nodes down)"
+                "too few nodes serve a view, and a bootstrap needs all of them: start those that cannot be reached, or see `ringlock status`"
             }
         })
     }

@@ -20,19 +20,21 @@ use futures_core::future::BoxFuture;
 use self::codec::request::PendingRequest;
 use self::connection::address::Address;
 use self::connection::attempt::Attempt;
-use self::connection::data_age;
 use self::connection::exchange::Exchange;
 use self::connection::former_primaries::former_primaries;
 use self::connection::state_age::StoredTime;
+use self::connection::{data_age, handshake};
 use self::pipeline::state::Pipeline;
 use self::tracking::Tracker;
 use super::{Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Watch};
 use crate::clock;
 use crate::clock::paused::RealTime;
 use crate::config::node_url::ignored_fields;
+use crate::config::timeouts::step_timeout;
 use crate::config::{Config, NodeConfig, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
+use crate::proto::membership::address_check::Reached;
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
@@ -54,9 +56,6 @@ pub use self::options::{Encoding, RedisOptions};
 
 /// How often sentinels, or a Redis Cluster, are asked whether a sealed node has failed over.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(300);
-
-/// The timeout of a query on a dedicated connection.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A Redis or Valkey server as a lock node.
 pub struct RedisNode {
@@ -121,12 +120,17 @@ impl RedisNode {
         Ok(Self::start(&node.name, address, options))
     }
 
+    /// Begins a query on a dedicated connection, which may need TLS and a login first.
+    fn query_attempt(&self) -> Attempt {
+        Attempt::until(clock::now() + 3 * self.step_timeout())
+    }
+
     /// Runs a query on a dedicated connection.
     async fn ask<T>(
         &self,
         question: impl AsyncFnOnce(&mut Exchange<'_>) -> Result<T, NodeError>,
     ) -> Result<T, NodeError> {
-        let attempt = Attempt::until(clock::now() + QUERY_TIMEOUT);
+        let attempt = self.query_attempt();
         let answer = async { question(&mut Exchange::open(&self.address, &attempt).await?).await };
         let answer = attempt.limit(answer).await;
         answer.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))
@@ -137,7 +141,7 @@ impl RedisNode {
     async fn follow_failovers(&self) {
         while self.address.is_located() {
             clock::sleep_until(clock::now() + FAILOVER_POLL_INTERVAL).await;
-            let (asked_at, attempt) = (clock::now(), Attempt::until(clock::now() + QUERY_TIMEOUT));
+            let (asked_at, attempt) = (clock::now(), self.query_attempt());
             let found = attempt.limit(self.address.locate(&attempt)).await;
             let server = self.pipeline.server();
             if matches!(found, Some(Ok(Some(primary))) if primary.endpoint() != server) {
@@ -226,11 +230,18 @@ impl Node for RedisNode {
         &'a self,
         incarnation: &'a str,
     ) -> Pin<Box<dyn Future<Output = Option<Duration>> + Send + 'a>> {
-        Box::pin(data_age::query(&self.address, incarnation))
+        Box::pin(data_age::query(
+            &self.address,
+            incarnation,
+            self.query_attempt(),
+        ))
     }
 
     fn uptime_if_durable(&self) -> BoxFuture<'_, Option<Duration>> {
-        Box::pin(data_age::uptime_if_durable(&self.address))
+        Box::pin(data_age::uptime_if_durable(
+            &self.address,
+            self.query_attempt(),
+        ))
     }
 
     fn other_primaries(&self) -> BoxFuture<'_, OtherPrimaries> {
@@ -304,6 +315,45 @@ impl Node for RedisNode {
             .server_clock
             .was_stepped
             .load(Ordering::Relaxed)
+    }
+
+    fn step_timeout(&self) -> Duration {
+        step_timeout(self.options.connect_timeout)
+    }
+
+    fn check_address(&self) -> BoxFuture<'_, Reached> {
+        Box::pin(async {
+            let own = self.pipeline.member_check.lock().incarnation();
+            // Sentinels and a Redis Cluster demote an old primary themselves.
+            let Some(own) = own.filter(|_| self.address.target.endpoint().is_some()) else {
+                return Reached::Nothing;
+            };
+            match self.ask(async |server| server.run_id().await).await {
+                Ok(run_id) if own.starts_with(&run_id) => return Reached::Same,
+                Ok(_) => {}
+                Err(_) => return Reached::Nothing,
+            }
+            let (mut options, attempt) = (self.options.clone(), self.query_attempt());
+            // C9: the promise is about another server.
+            options.durable = false;
+            match attempt
+                .limit(handshake::connect(&self.address, &options, &attempt))
+                .await
+            {
+                // The router may have reconnected in the meantime.
+                Some(Ok(other))
+                    if self.pipeline.member_check.lock().incarnation()
+                        == Some(Arc::clone(&own)) =>
+                {
+                    if other.status.incarnation == own {
+                        Reached::Same
+                    } else {
+                        Reached::Other(other.status)
+                    }
+                }
+                _ => Reached::Nothing,
+            }
+        })
     }
 
     fn address(&self) -> String {

@@ -173,8 +173,11 @@ fn too_few_votes(voted: usize, needed: usize, causes: &[NodeCause]) -> String {
             Causes(causes)
         );
     }
+    if needed == 1 {
+        return "nothing was sealed: a seal needs other nodes that keep serving. Restart the server without one, which pauses locking for max_ttl unless the node has `durable = true`".into();
+    }
     format!(
-        "nothing was sealed: a majority of the nodes ({needed}) must keep serving to record that a seal was used, and {voted} would; otherwise a snapshot that is loaded twice would grant a lock twice. Seal a minority of the nodes at a time; all nodes on one Redis Cluster primary are sealed together. A cluster of one or two nodes cannot do that: it needs `durable = true` (appendonly yes, appendfsync always, and neither Sentinel nor Redis Cluster), and restarts without a seal"
+        "nothing was sealed: a majority of the nodes ({needed}) must keep serving, and {voted} would. Seal a minority of the nodes at a time; all nodes on one Redis Cluster primary are sealed together. A cluster of two nodes restarts without a seal, which pauses locking for max_ttl unless they have `durable = true`"
     )
 }
 

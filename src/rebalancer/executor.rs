@@ -8,11 +8,11 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::driver::{self, Former};
+use crate::cluster::failover::before_quarantine;
 use crate::cluster::fan_out::{await_usual_handshakes, send_all};
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::proposer;
 use crate::cluster::proposer::Vote;
-use crate::cluster::recheck::before_quarantine;
 use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Error, NodeCause};
 use crate::proto::membership::cluster_name::origin;
@@ -143,8 +143,8 @@ impl<'a> Executor<'a> {
             let (view, handles) = (Arc::clone(self.transition.view()), self.all_handles()?);
             await_usual_handshakes(&handles).await;
             let snapshot = ClusterSnapshot::poll_for_successor(&handles, &view).await;
-            if let Some(newer) = snapshot.successor(&view).await {
-                self.follow(newer, &handles)?;
+            if let Some(newer) = snapshot.read(|it| it.successor(&view)).await? {
+                self.follow(Arc::unwrap_or_clone(newer), &handles)?;
                 continue;
             }
             let registry = self.rebalancer.leases.membership.registry();
@@ -216,19 +216,22 @@ impl<'a> Executor<'a> {
         &mut self,
         view: &View,
         handles: &[NodeHandle],
-        snapshot: &ClusterSnapshot<'_>,
+        snapshot: &ClusterSnapshot,
     ) -> Result<Option<View>, RebalanceError> {
         // A joining node's former primaries may belong to another cluster.
         if let Some(later) = before_quarantine(view, &handles[..view.len()], snapshot).await {
             return Ok(Some(later));
         }
-        joining::check_stored_views(view, snapshot.answers().collect()).await?;
+        joining::check_stored_views(view, snapshot).await?;
         // A joining server may have been retired from an unrelated cluster.
-        let later = snapshot.later_stored_view(view).await?;
+        let later = snapshot
+            .read(|it| it.later_stored_view(view, it))
+            .await?
+            .map(Arc::unwrap_or_clone);
         if let Some(later) = later.filter(|it| origin(it.cluster()) == origin(view.cluster())) {
             return Ok(Some(later));
         }
-        let foreign = snapshot.foreign_views(view, None).await?;
+        let foreign = snapshot.read(|it| it.foreign_views(view, None)).await?;
         self.transition.set_foreign_views(foreign);
         Ok(None)
     }
@@ -299,7 +302,7 @@ impl<'a> Executor<'a> {
         &mut self,
         proposal: &View,
         handles: &[NodeHandle],
-        snapshot: &ClusterSnapshot<'_>,
+        snapshot: &ClusterSnapshot,
     ) -> Result<Duration, RebalanceError> {
         let view = Arc::clone(self.transition.view());
         if let (None, Some(to)) = (view.next(), proposal.next()) {
@@ -327,7 +330,7 @@ impl<'a> Executor<'a> {
     }
 
     /// When readmitting all members, awaits those that `snapshot` shows without a view.
-    fn await_lost_members(&mut self, snapshot: &ClusterSnapshot<'_>) {
+    fn await_lost_members(&mut self, snapshot: &ClusterSnapshot) {
         if self.is_readmitting_all {
             let lost = snapshot.answers().filter(|(_, it)| it.served().is_none());
             self.awaited.extend(lost.map(|(it, _)| it.name.to_string()));

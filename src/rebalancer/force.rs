@@ -10,14 +10,16 @@ use crate::clock;
 use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
 use crate::cluster::fan_out::send_all;
 use crate::cluster::nodes::NodeHandle;
-use crate::cluster::non_members::{NonMembers, refuse_moved_members};
 use crate::cluster::progress::Listener;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
+use crate::cluster::surveyor::Surveyor;
 use crate::config::{ConfigError, check_duration_range};
 use crate::error::Error;
 use crate::proto::membership::bootstrap::Goal;
-use crate::proto::membership::foreign_views::ForeignViews;
+use crate::proto::membership::decision::{
+    Blocker, Caller, Decision, Failure, ForceRequest, Group, Query, Start, Update,
+};
 use crate::proto::membership::quarantine_record::QuarantineRecord;
 use crate::proto::membership::topology::Topology;
 use crate::proto::membership::transition::{Obstacle, quarantine};
@@ -41,7 +43,7 @@ impl Risks {
     fn check(
         self,
         before: &View,
-        snapshot: &ClusterSnapshot<'_>,
+        snapshot: &ClusterSnapshot,
         answering: &[NodeHandle],
     ) -> Result<(), RebalanceError> {
         if !answering.is_empty() && !self.answering {
@@ -80,11 +82,10 @@ pub struct ForceOutlook {
 /// The result of the checks that run before anything is changed.
 struct Assessment {
     before: Arc<View>,
-    goal: Goal,
+    start: Start,
     /// Members that are not abandoned.
     left: Vec<NodeHandle>,
-    /// Their replies from before the stored views were read, so that a later view is noticed (T5).
-    statuses: Vec<NodeStatus>,
+
     /// Abandoned nodes that still respond.
     answering: Vec<NodeHandle>,
     abandoned: BTreeSet<String>,
@@ -124,7 +125,10 @@ impl Rebalancer {
     ) -> Result<ForceOutlook, RebalanceError> {
         let assessment = self.assessment(abandoned, changes).await?;
         let Assessment {
-            before, goal, left, ..
+            before,
+            start: Start { goal, .. },
+            left,
+            ..
         } = &assessment;
         let from = before.next().unwrap_or(before.topology());
         Ok(ForceOutlook {
@@ -179,17 +183,16 @@ impl Rebalancer {
         self.leases.lifecycle().check()?;
         let Assessment {
             before,
-            goal,
+            start,
             left,
-            statuses,
             answering,
             abandoned,
         } = self.assessment(abandoned, changes).await?;
-        let newest = statuses.iter().filter_map(NodeStatus::served).max();
+        let newest = start.servers.iter().filter_map(|(_, it)| it.served()).max();
         if let Some(view) = newest.filter(|view| view.epoch > before.id().epoch) {
             return Err(RebalanceError::Superseded { view });
         }
-        stop_abandoned(&answering, &goal).await;
+        stop_abandoned(&answering, &start.goal).await;
         events::forced(&abandoned);
         let caller = BootstrapCaller {
             listener: &Listener::silent(),
@@ -204,20 +207,20 @@ impl Rebalancer {
             });
         };
         let registry = membership.registry();
-        let view = match bootstrap::run(goal, &left, statuses, registry, caller, on_wait).await? {
+        let view = match bootstrap::run(start, &left, registry, caller, on_wait).await? {
             Outcome::Started(view) => *view,
             Outcome::Refused(cause) => {
                 let nodes = vec![(cause.node.to_string(), Obstacle::Refuses)];
                 return Err(RebalanceError::Blocked { nodes });
             }
             Outcome::Unanswered(cause) => {
-                check_all_replied(&left, &ClusterSnapshot::poll_all(&left).await)?;
+                check_all_replied(&ClusterSnapshot::poll_all(&left).await)?;
                 let nodes = vec![(cause.node.to_string(), Obstacle::Silent)];
                 return Err(RebalanceError::Blocked { nodes });
             }
             Outcome::Interrupted => {
                 let snapshot = ClusterSnapshot::poll_all(&left).await;
-                check_all_replied(&left, &snapshot)?;
+                check_all_replied(&snapshot)?;
                 let view = snapshot.newest().unwrap_or(before.id());
                 return Err(RebalanceError::Superseded { view });
             }
@@ -244,71 +247,65 @@ impl Rebalancer {
         // The refresh may fail because too few nodes are left.
         let _ = self.refreshed().await;
         let abandoned: BTreeSet<String> = abandoned.into_iter().collect();
-        let (membership, registry) = (&self.leases.membership, self.leases.membership.registry());
-        let (mut view_nodes, mut others);
-        // T10: the remaining nodes may know a later view than this router.
-        let (snapshot, outside) = loop {
-            view_nodes = self.leases.nodes();
-            let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
-            if registry.verify_aliases(&view_nodes.view, &snapshot).await? {
-                continue;
-            }
-            others = NonMembers::new(&view_nodes.view, &snapshot, registry, true);
-            if !membership.options.load().is_for_force {
-                // T10 applied when this router connected, but C11 applies to every force.
-                others = others.best_effort();
-            }
-            let outside = ClusterSnapshot::poll_all(&others.handles).await;
-            let Some(later) = later_view(&view_nodes.view, &snapshot, &outside).await? else {
-                break (snapshot, outside);
-            };
-            let members = registry.members(&later)?;
-            membership.advance_to(later, members);
-        };
-        let before = Arc::clone(&view_nodes.view);
-        refuse_moved_members(&before, &snapshot, &outside)?;
-        let is_unknown = |name: &&String| {
-            before
-                .index_of(name)
-                .or(first_known.index_of(name))
-                .is_none()
-                && (snapshot.can_vote(&before) || !others.contains(name))
-        };
-        if let Some(name) = abandoned.iter().find(is_unknown) {
-            return Err(RebalanceError::UnknownNode { name: name.clone() });
-        }
-        let topology = remaining_topology(&before, &abandoned, &changes)?;
-        let refusing = refusing_at_alias(&abandoned, registry).await;
-        let mut answering = [view_nodes.handles(), &others.handles].concat();
-        answering.retain(|it| {
-            abandoned.contains(&*it.name)
-                && (has_replied(&snapshot, it)
-                    || has_replied(&outside, it)
-                    || refusing.contains(&it.name))
+        let permit_prefixes = changes.iter().filter_map(|change| match change {
+            Change::Permits { prefix, .. } => Some(prefix.clone()),
+            _ => None,
         });
-        self.risks.check(&before, &snapshot, &answering)?;
-        let is_left = |handle: &&NodeHandle| !abandoned.contains(&*handle.name);
-        let mut left = view_nodes.handles().to_vec();
-        left.retain(|it| is_left(&it));
-        // Every process quarantines the servers in the same order.
-        left.sort_by(|a, b| a.name.cmp(&b.name));
-        check_all_replied(&left, &snapshot)?;
-        check_all_replied(others.blocking(&outside).filter(is_left), &outside)?;
-        if changes.iter().any(|it| matches!(it, Change::OnDataLoss(_))) {
-            evictions::check_change(&before, &left, &topology)?;
+        let mut request = ForceRequest {
+            abandoned,
+            permit_prefixes: permit_prefixes.collect(),
+            remaining: None,
+        };
+        let (membership, registry) = (&self.leases.membership, self.leases.membership.registry());
+        let (mut nodes, mut answering) = (membership.current(), Vec::new());
+        let mut surveyor = Surveyor::new(registry, Some(Arc::clone(&nodes)));
+        let start = loop {
+            let (known, caller) = (
+                membership.knowledge(&nodes),
+                Caller::Force(request.clone().into()),
+            );
+            match surveyor.decide(&known, &caller).await? {
+                Decision::Learn(Update::View(later)) => {
+                    let members = registry.members(&later)?;
+                    membership.advance_to(Arc::unwrap_or_clone(later), members);
+                    nodes = membership.current();
+                    surveyor = Surveyor::new(registry, Some(Arc::clone(&nodes)));
+                }
+                Decision::Ask(Query::Remaining) => {
+                    let (view, abandoned) = (&nodes.view, &request.abandoned);
+                    let [members, outside] =
+                        [Group::Members, Group::NonMembers].map(|it| surveyor.snapshot(it));
+                    let is_known = |name: &str| {
+                        view.index_of(name).or(first_known.index_of(name)).is_some()
+                            || !members.can_vote(view)
+                                && outside.handles.iter().any(|it| *it.name == *name)
+                    };
+                    if let Some(name) = abandoned.iter().find(|it| !is_known(it)) {
+                        return Err(RebalanceError::UnknownNode { name: name.clone() });
+                    }
+                    request.remaining = Some(remaining_topology(view, abandoned, &changes)?);
+                    answering = still_answering(abandoned, [members, outside], registry).await;
+                    self.risks.check(view, members, &answering)?;
+                }
+                Decision::Bootstrap(start) => break *start,
+                Decision::Wait(Blocker::Silent { failures, .. }) => {
+                    return Err(blocked_by(&failures));
+                }
+                obstacle => return Err(Error::from(obstacle).into()),
+            }
+        };
+        let (before, left) = (Arc::clone(&nodes.view), surveyor.handles(&start));
+        if let Some(remaining) = &request.remaining
+            && changes.iter().any(|it| matches!(it, Change::OnDataLoss(_)))
+        {
+            evictions::check_change(&before, &left, remaining)?;
         }
-        let foreign = snapshot.foreign_views(&before, Some(&outside)).await?;
-        let statuses = left.iter().filter_map(|it| snapshot.status(&it.name));
-        let configured = &membership.options.load_full().topology;
         Ok(Assessment {
-            goal: goal(
-                &before, topology, &changes, configured, &foreign, &abandoned,
-            )?,
             before,
-            statuses: statuses.cloned().collect(),
+            start,
             left,
             answering,
-            abandoned,
+            abandoned: request.abandoned,
         })
     }
 }
@@ -336,57 +333,35 @@ fn supported_changes(
     Ok(changes)
 }
 
-/// Returns the goal of continuing the cluster of `before` with the `remaining` topology.
-fn goal(
-    before: &View,
-    remaining: Topology,
-    changes: &[Change],
-    configured: &Topology,
-    foreign: &ForeignViews,
+/// Returns the `abandoned` nodes that have replied in one of the `polls`, even with an error.
+///
+/// An error at the configured address counts too. Such a server could not identify itself, so its
+/// address was rejected (C11), but it may be the node.
+async fn still_answering(
     abandoned: &BTreeSet<String>,
-) -> Result<Goal, RebalanceError> {
-    let mut goal = Goal::force(before, remaining);
-    let chosen = changes.iter().filter_map(|change| match change {
-        Change::Permits { prefix, .. } => Some(prefix.as_str()),
-        _ => None,
-    });
-    goal.cover_configuration(configured, &chosen.collect::<Vec<_>>());
-    let mut abandoned_nodes = configured.nodes.clone();
-    abandoned_nodes.retain(|node| abandoned.contains(&node.name));
-    goal.cover(foreign, &abandoned_nodes).map_err(Error::from)?;
-    Ok(goal)
-}
-
-/// Returns a view after `known` that one of its `members`, or a node `outside` it, serves or has
-/// stored.
-async fn later_view(
-    known: &View,
-    members: &ClusterSnapshot<'_>,
-    outside: &ClusterSnapshot<'_>,
-) -> Result<Option<View>, Error> {
-    for servers in [members, outside] {
-        let stored = members.later_view_stored_on(servers, known).await?;
-        if let Some(later) = servers.successor(known).await.or(stored) {
-            return Ok(Some(later));
-        }
-    }
-    Ok(None)
-}
-
-/// Returns true if the node's server replied, even with an error.
-fn has_replied(snapshot: &ClusterSnapshot<'_>, node: &NodeHandle) -> bool {
-    snapshot.status(&node.name).is_some() || snapshot.refusals().any(|it| it.node == node.name)
-}
-
-/// Returns the `abandoned` nodes whose configured address replies with an error. Such a server could
-/// not identify itself, so its address was rejected (C11), but it may be the node.
-async fn refusing_at_alias(abandoned: &BTreeSet<String>, registry: &NodeRegistry) -> Vec<Arc<str>> {
+    polls: [&ClusterSnapshot; 2],
+    registry: &NodeRegistry,
+) -> Vec<NodeHandle> {
     let aliases: Vec<_> = abandoned
         .iter()
         .filter_map(|it| registry.rejected_alias(it))
         .collect();
-    let snapshot = ClusterSnapshot::poll_all(&aliases).await;
-    snapshot.refusals().map(|it| Arc::clone(&it.node)).collect()
+    let aliases = ClusterSnapshot::poll_all(&aliases).await;
+    let refuses = |poll: &ClusterSnapshot, name: &str| {
+        poll.failures()
+            .any(|(node, error)| *node == *name && error.kind().is_refusal())
+    };
+    let has_replied = |name: &str| {
+        refuses(&aliases, name)
+            || polls
+                .iter()
+                .any(|it| it.status(name).is_some() || refuses(it, name))
+    };
+    let polled = polls.iter().flat_map(|it| &it.handles);
+    polled
+        .filter(|it| abandoned.contains(&*it.name) && has_replied(&it.name))
+        .cloned()
+        .collect()
 }
 
 /// Tries to quarantine the abandoned nodes that still respond.
@@ -452,19 +427,18 @@ fn sets_default_replicas(change: &Change) -> bool {
     matches!(change, Change::Replicas { prefix: None, .. })
 }
 
-/// Fails unless every remaining node in `left` has responded.
-fn check_all_replied<'h>(
-    left: impl IntoIterator<Item = &'h NodeHandle>,
-    snapshot: &ClusterSnapshot<'_>,
-) -> Result<(), RebalanceError> {
-    let nodes: Vec<_> = left
-        .into_iter()
-        .filter(|handle| snapshot.status(&handle.name).is_none())
-        .map(|handle| (handle.name.to_string(), Obstacle::Silent))
-        .collect();
-    if nodes.is_empty() {
-        Ok(())
-    } else {
-        Err(RebalanceError::Blocked { nodes })
+fn check_all_replied(poll: &ClusterSnapshot) -> Result<(), RebalanceError> {
+    match &poll.failures().collect::<Vec<_>>()[..] {
+        [] => Ok(()),
+        failures => Err(blocked_by(failures)),
+    }
+}
+
+fn blocked_by(failures: &[Failure]) -> RebalanceError {
+    let nodes = failures
+        .iter()
+        .map(|(name, _)| (name.to_string(), Obstacle::Silent));
+    RebalanceError::Blocked {
+        nodes: nodes.collect(),
     }
 }

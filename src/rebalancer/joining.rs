@@ -1,6 +1,5 @@
 //! Checking that the servers which join a cluster are the planned ones (C11), and free to join (P10).
 
-use crate::cluster::documents;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::snapshot::ClusterSnapshot;
@@ -18,7 +17,7 @@ const UNASSIGNED_NONCE: &str = "unassigned";
 pub(super) async fn verify_aliases(
     view: &View,
     goal: &Goal,
-    snapshot: &ClusterSnapshot<'_>,
+    snapshot: &ClusterSnapshot,
     registry: &NodeRegistry,
 ) -> Result<bool, RebalanceError> {
     let mut planned = None;
@@ -47,10 +46,12 @@ pub(super) async fn verify_aliases(
 /// another cluster.
 pub(super) async fn check_stored_views(
     view: &View,
-    mut servers: Vec<(&NodeHandle, &NodeStatus)>,
+    servers: &ClusterSnapshot,
 ) -> Result<(), RebalanceError> {
-    servers.retain(|(it, status)| view.index_of(&it.name).is_none() && status.served().is_none());
-    let stored = documents::read(servers).await?;
+    let is_joining = |name: &str, status: &NodeStatus| {
+        view.index_of(name).is_none() && status.served().is_none()
+    };
+    let stored = servers.read(|it| it.views(is_joining)).await?;
     match stored.iter().find(|it| !it.may_join(view)) {
         Some(found) if found.belongs_elsewhere(view) => {
             Err(member_of_other_cluster(&found.node, found.view.id()))

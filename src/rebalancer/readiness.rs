@@ -21,7 +21,7 @@ pub(super) async fn obstacles(
     view: &View,
     to: &Topology,
     recipients: &BTreeSet<String>,
-    snapshot: &ClusterSnapshot<'_>,
+    snapshot: &ClusterSnapshot,
     registry: &NodeRegistry,
 ) -> Result<Vec<(String, Obstacle)>, RebalanceError> {
     let mut obstacles = unwritable_nodes(view, to, snapshot).await;
@@ -48,7 +48,7 @@ pub(super) async fn obstacles(
 async fn unwritable_nodes(
     view: &View,
     to: &Topology,
-    snapshot: &ClusterSnapshot<'_>,
+    snapshot: &ClusterSnapshot,
 ) -> Vec<(String, Obstacle)> {
     let mut probes = Vec::new();
     for Node { name, .. } in &to.nodes {
@@ -71,7 +71,7 @@ async fn unwritable_nodes(
 pub(super) async fn check_lock_permissions(
     view: &View,
     joining: &NodeHandle,
-    snapshot: &ClusterSnapshot<'_>,
+    snapshot: &ClusterSnapshot,
 ) -> Result<(), RebalanceError> {
     // Without a prefix, the user's patterns name the application's keys, and no probe matches them.
     if view.topology().key_prefix().is_none_or(str::is_empty) {
@@ -98,7 +98,7 @@ pub(super) async fn check_lock_permissions(
 async fn check_moves(
     view: &View,
     to: &Topology,
-    snapshot: &ClusterSnapshot<'_>,
+    snapshot: &ClusterSnapshot,
     registry: &NodeRegistry,
 ) -> Result<Vec<(String, Obstacle)>, RebalanceError> {
     let mut moving = Vec::new();
@@ -122,7 +122,7 @@ async fn check_moves(
             });
         }
     }
-    let silent = found.silent().iter();
+    let silent = found.silent().into_iter();
     Ok(silent
         .map(|it| (it.node.to_string(), Obstacle::Silent))
         .collect())

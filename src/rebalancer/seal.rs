@@ -202,7 +202,7 @@ impl Rebalancer {
         &self,
         view_nodes: &Arc<ViewNodes>,
         names: &BTreeSet<String>,
-        snapshot: &ClusterSnapshot<'_>,
+        snapshot: &ClusterSnapshot,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
         let observed = |name: &str| snapshot.status(name).and_then(|it| it.nonce.clone());
@@ -218,16 +218,11 @@ impl Rebalancer {
         &self,
         view: &View,
         targets: &[NodeIndex],
-        snapshot: &ClusterSnapshot<'_>,
+        snapshot: &ClusterSnapshot,
         age: Duration,
     ) -> Sealed {
         // An earlier call may have sealed more nodes than this one names.
-        let serves = |node: &NodeIndex| {
-            snapshot.statuses[node.get()]
-                .as_ref()
-                .and_then(NodeStatus::served)
-                .is_some()
-        };
+        let serves = |node: &NodeIndex| snapshot.servers[node.get()].served().is_some();
         let is_out = |node: &NodeIndex| targets.contains(node) || !serves(node);
         let out: Vec<_> = view.indices().filter(is_out).collect();
         let ttl = self.leases.defaults.ttl.get().min(view.max_ttl());
@@ -267,7 +262,7 @@ impl Rebalancer {
         let nodes: BTreeSet<String> = nodes.into_iter().collect();
         let view_nodes = self.with_members(&nodes).await?;
         let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;
-        let (view, causes) = (&view_nodes.view, snapshot.silent().to_vec());
+        let (view, causes) = (&view_nodes.view, snapshot.silent());
         if !snapshot.can_vote(view) && !causes.is_empty() {
             return Err(RebalanceError::TooFewVotes {
                 voted: snapshot.voters(view),
@@ -296,7 +291,7 @@ impl Rebalancer {
 }
 
 /// Returns `named` plus the nodes that would stop with them, as hash slots of the same server.
-fn with_cohosted(named: &BTreeSet<String>, snapshot: &ClusterSnapshot<'_>) -> BTreeSet<String> {
+fn with_cohosted(named: &BTreeSet<String>, snapshot: &ClusterSnapshot) -> BTreeSet<String> {
     // The incarnations of such nodes end with the same replication id.
     fn server(status: &NodeStatus) -> Option<&str> {
         status.incarnation.split('/').nth(1)
@@ -331,22 +326,23 @@ fn targets(view: &View, names: &BTreeSet<String>) -> Result<Vec<NodeIndex>, Reba
 
 /// Returns each member's status, how long it has been serving or sealed, and whether it accepts
 /// writes.
-async fn reports(
-    handles: &[NodeHandle],
-    snapshot: &ClusterSnapshot<'_>,
-) -> Vec<Option<MemberReport>> {
+async fn reports(handles: &[NodeHandle], snapshot: &ClusterSnapshot) -> Vec<Option<MemberReport>> {
     let report = async |(handle, status): (&NodeHandle, &Option<NodeStatus>)| {
         let status = status.clone()?;
-        let age = handle.node.state_age(status.standing()).await.ok()?;
+        let (age, accepts_writes) = tokio::try_join!(
+            handle.node.state_age(status.standing()),
+            handle.node.accepts_writes()
+        )
+        .ok()?;
         let watch_left = Duration::ZERO;
         Some(MemberReport {
             status,
             age,
-            accepts_writes: handle.node.accepts_writes().await.ok()?,
+            accepts_writes,
             watch_left,
         })
     };
-    join_all(handles.iter().zip(&snapshot.statuses).map(report)).await
+    join_all(handles.iter().zip(&snapshot.statuses()).map(report)).await
 }
 
 /// Records a poll in `watch`, and stores each member's remaining watch time in its report.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use crate::cluster::options::ConnectOptions;
+use crate::cluster::connect::ConnectOptions;
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::registry::NodeRegistry;
 use crate::config::{
@@ -265,26 +265,16 @@ impl RouterBuilder {
             .map(|handle| (handle.name, handle.node.address()))
             .collect();
         let address = |node: &NodeConfig| addresses.get(&*node.name).cloned().unwrap_or_default();
-        let on_data_loss = config
-            .force_on_data_loss
-            .unwrap_or(config.router.on_data_loss);
+        let mut known = config
+            .knowledge(address)
+            .with_view(remembered.map(Arc::new));
+        // Nothing was locked before on in-memory nodes.
+        known.is_unused |= registry.seeds().iter().all(|seed| seed.node.is_embedded());
         let options = ConnectOptions {
-            topology: config.topology(address).with_on_data_loss(on_data_loss),
-            init: config.router.init,
-            on_mismatch: (!config.only_seeds).then_some(config.router.on_mismatch),
-            connect_timeout: config.router.connect_timeout.max(patience),
+            timeout: config.router.connect_timeout.max(patience),
             listener: listener.with_init_advice(config.how_to_init_now()),
-            adopts_key_prefix: config.adopts_key_prefix(),
-            retired_seeds: 0,
-            member_views: remembered
-                .iter()
-                .map(|view| (view.cluster().into(), view.clone()))
-                .collect(),
-            remembered,
-            awaits_slow_nodes: false,
-            is_for_force: config.force_on_data_loss.is_some(),
         };
-        let (connector, leases) = Connector::new(config, configured, options, registry)?;
+        let (connector, leases) = Connector::new(config, configured, known, options, registry)?;
         Ok((connector, Router { leases }))
     }
 }

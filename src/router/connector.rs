@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use crate::acquire::clean_label;
 use crate::clock;
+use crate::cluster::connect::ConnectOptions;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
-use crate::cluster::options::ConnectOptions;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::{config_check, connect, reconciler};
 use crate::config::retain::RetainRules;
-use crate::config::{Config, ConfigError, Init};
+use crate::config::{Config, ConfigError};
 use crate::error::Error;
 use crate::lease::context::LeaseContext;
 use crate::lease::leases::{Defaults, Leases};
 use crate::proto::lease::Ttl;
+use crate::proto::membership::decision::Knowledge;
 use crate::proto::membership::view::View;
 use crate::runtime::task;
 use crate::telemetry::events;
@@ -26,6 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The connect of one router.
 pub(super) struct Connector {
     config: Config,
+    known: Knowledge,
     options: ConnectOptions,
     registry: Arc<NodeRegistry>,
     /// Weak, so that dropping the router closes its nodes.
@@ -37,6 +39,7 @@ impl Connector {
     pub(super) fn new(
         config: Config,
         configured: View,
+        known: Knowledge,
         options: ConnectOptions,
         registry: NodeRegistry,
     ) -> Result<(Self, Arc<Leases>), Error> {
@@ -47,7 +50,7 @@ impl Connector {
         );
         let membership = Membership::new(
             configured,
-            options.clone(),
+            known.clone(),
             Arc::clone(&registry),
             counters,
             move || scheduler.on_view_change(),
@@ -55,6 +58,7 @@ impl Connector {
         let leases = Leases::start(membership, context, defaults(&config)?, &config.router);
         let connector = Self {
             config,
+            known,
             options,
             registry,
             leases: Arc::downgrade(&leases),
@@ -67,18 +71,20 @@ impl Connector {
     pub(super) async fn connect(&mut self) -> Result<(), Error> {
         let Self {
             config,
+            known,
             options,
             registry,
             leases,
         } = self;
-        let (view, handles) = connect::establish(options, registry).await?;
+        let (view, seeds) = connect::establish(known, options, registry).await?;
+        let handles = registry.members(&view)?;
         config_check::check_min_replicas(config, &view)?;
-        config_check::report(config, options, &view, registry);
+        config_check::report(config, known, &view, &seeds, registry);
         let leases = leases.upgrade().ok_or(Error::Closed)?;
-        let nodes = ViewNodes::new(Arc::new(view), handles, Arc::default())
+        let nodes = ViewNodes::new(view, handles, Arc::default())
             .with_node_timeout(config.router.node_timeout);
-        leases.membership.set_connected(nodes, options.clone());
-        reconciler::start(&leases.membership, options.clone());
+        leases.membership.set_connected(nodes, known.clone());
+        reconciler::start(&leases.membership);
         let in_effect = config.router.clone().key_prefix(registry.key_prefix());
         leases.set_connected(in_effect.reserved_keys());
         Ok(())
@@ -123,10 +129,10 @@ impl Connector {
 
     /// Gives the warnings of a connect, without a bootstrap.
     pub(super) async fn report_differences(mut self) -> Result<(), Error> {
-        let init = std::mem::replace(&mut self.options.init, Init::Never);
-        let (view, _) = connect::establish(&mut self.options, &self.registry).await?;
-        self.options.init = init;
-        config_check::report(&self.config, &self.options, &view, &self.registry);
+        self.known.may_bootstrap = false;
+        let (view, seeds) =
+            connect::establish(&mut self.known, &self.options, &self.registry).await?;
+        config_check::report(&self.config, &self.known, &view, &seeds, &self.registry);
         Ok(())
     }
 }
@@ -136,7 +142,7 @@ impl Connector {
 fn is_outage(error: &Error) -> bool {
     match error {
         Error::Uninitialised { .. } => true,
-        Error::Node(cause) => cause.is_replica() || cause.is_transient(),
+        Error::Node(cause) => cause.is_evicting() || error.is_transient(),
         _ => error.is_transient(),
     }
 }

@@ -212,6 +212,11 @@ pub(crate) fn outdated_address(node: &str, configured: &str, listed: &str) {
     )));
 }
 
+/// A member's address leads to another primary.
+pub(crate) fn address_moved(node: &str) {
+    warn!(target: NODE, event = "address_moved", node = %Plain(node), "the node's address leads to a new primary: leaving the old one");
+}
+
 /// Nodes are readmitted.
 pub(crate) fn readmitted(view: ViewId) {
     info!(target: NODE, event = "readmitted", %view, "nodes that lost their data are readmitted");
@@ -273,7 +278,7 @@ pub(crate) fn first_start_failed(error: &Error) {
     error!(target: VIEW, event = "first_start_failed", error = %Plain(error), "bootstrap failed");
 }
 
-const LOST: &str = "half or more of the nodes lost their data: the cluster will be bootstrapped once all earlier locks have expired";
+const LOST: &str = "a restart or failover may have lost locks: the cluster will be bootstrapped once all earlier locks have expired";
 
 /// Half or more of the nodes lost their data, and all answer.
 pub(crate) fn majority_lost(view: ViewId) {

@@ -7,7 +7,7 @@
 //!   [`Shortfall`]): it has the lower number of replicas, no label that conflicts, and
 //!   `on_data_loss = "continue"` if either topology has it.
 //! * It is safe if the process has to bootstrap the cluster from its file (D12): it has the longer
-//!   `max_ttl` and `view_lease`, and the lower number of permits.
+//!   `max_ttl` and `view_lease`, the lower number of permits, and the joining nodes.
 //!
 //! Everything else changes after the plan has been applied.
 
@@ -42,6 +42,8 @@ pub struct ChangeOrder {
     pub moving_to_sentinels: Vec<String>,
     /// The topology that the files describe when the plan is applied.
     pub interim: Topology,
+    /// Whether any edit has a URL.
+    pub has_new_urls: bool,
     /// The edits after the plan has been applied.
     pub after: Vec<String>,
     /// What to do once no file needs the old servers and addresses.
@@ -52,7 +54,7 @@ impl ChangeOrder {
     /// Returns the order for a plan that leads from `from` to `to`.
     pub fn new(from: &Topology, to: &Topology, deployment: &Deployment) -> Self {
         let logins = &deployment.other_logins;
-        let interim = interim(from, to, logins);
+        let interim = interim(from, to);
         let mut before = edits::between(from, &interim, logins);
         let mut after = edits::between(&interim, to, &[]);
         if to.max_ttl() < from.max_ttl() {
@@ -78,6 +80,10 @@ impl ChangeOrder {
                 && find_node(from, &new.name).is_some_and(|old| old.address != new.address)
         });
         Self {
+            has_new_urls: to
+                .nodes
+                .iter()
+                .any(|new| find_node(from, &new.name).is_none_or(|old| old.address != new.address)),
             before,
             needs_restart: !from.on_data_loss().accepts(to.on_data_loss()),
             moving_to_sentinels: moving_to_sentinels.map(|it| it.name.clone()).collect(),
@@ -92,7 +98,7 @@ fn find_node<'t>(topology: &'t Topology, name: &str) -> Option<&'t Node> {
     topology.nodes.iter().find(|node| node.name == name)
 }
 
-fn interim(from: &Topology, to: &Topology, other_logins: &[String]) -> Topology {
+fn interim(from: &Topology, to: &Topology) -> Topology {
     let mut file = Topology {
         replicas: from.replicas.min(to.replicas),
         overrides: Vec::new(),
@@ -108,7 +114,7 @@ fn interim(from: &Topology, to: &Topology, other_logins: &[String]) -> Topology 
     add_lower_overrides(&mut file, from, to);
     add_lower_permits(&mut file, from, to);
     for node in &to.nodes {
-        if other_logins.contains(&node.name) && find_node(from, &node.name).is_none() {
+        if find_node(from, &node.name).is_none() {
             add_joining_node(&mut file, node);
         }
     }

@@ -6,6 +6,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::membership::topology::Topology;
 
+/// The key prefix of a process that configures none.
+pub const DEFAULT_KEY_PREFIX: &str = "ringlock:";
+
 /// Separator between a cluster's name and the prefix of its keys.
 const PREFIX_SEPARATOR: char = '/';
 

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::escape::for_display;
@@ -28,7 +29,7 @@ pub struct ServerView {
     /// The server's reply to STATUS.
     pub status: NodeStatus,
     /// The server's reply to DOCUMENT.
-    pub view: View,
+    pub view: Arc<View>,
 }
 
 impl ServerView {
@@ -107,7 +108,7 @@ impl ForeignViews {
     }
 
     pub(super) fn views(&self) -> impl Iterator<Item = &View> {
-        self.found.iter().map(|it| &it.view)
+        self.found.iter().map(|it| &*it.view)
     }
 
     /// Returns the wait that covers the leases of all these views.
@@ -246,7 +247,7 @@ mod tests {
                         stamped: None,
                         incarnation: "run".into(),
                     },
-                    view: view(name, OnDataLoss::Wait, 24_000),
+                    view: view(name, OnDataLoss::Wait, 24_000).into(),
                 };
                 ForeignViews::new(&view("old", setting, 3_000), [stored])
             };

@@ -4,6 +4,8 @@
 //! address for a node, an *alias*: either a tunnel or NAT leads to the same server, or the
 //! configuration is outdated and leads to an unrelated one.
 
+use std::sync::Arc;
+
 use ringlock_ring::NodeIndex;
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_128;
@@ -174,13 +176,17 @@ pub(super) fn is_served_by_member<'s>(
 
 /// Returns the served `views` without those that only retired nodes still serve, and whose cluster
 /// has been recreated as one of the others. `statuses` are the replies of the servers.
-pub fn current_views<'v>(views: &'v [View], statuses: &[&NodeStatus]) -> Vec<&'v View> {
+pub(super) fn current_views(views: &[Arc<View>], statuses: &[&NodeStatus]) -> Vec<Arc<View>> {
     let has_member = |view: &View| is_served_by_member(view, statuses.iter().copied());
     let is_left_behind = |view: &View| {
         let is_successor = |it: &View| it.cluster() != view.cluster() && supersedes(it, view);
         !has_member(view) && views.iter().any(|it| has_member(it) && is_successor(it))
     };
-    views.iter().filter(|view| !is_left_behind(view)).collect()
+    views
+        .iter()
+        .filter(|view| !is_left_behind(view))
+        .cloned()
+        .collect()
 }
 
 /// Returns true if `view` cannot be confirmed once `nodes` have stopped serving it.

@@ -6,7 +6,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::membership::identity::is_listed;
 use crate::membership::view::View;
-use crate::node::message::NodeStatus;
+use crate::node::message::{Incarnation, NodeStatus};
 
 /// The member that a connection must lead to (C10).
 ///
@@ -36,6 +36,11 @@ impl MemberCheck {
         self.accepted
             .as_ref()
             .is_some_and(|status| !is_listed(view, *node, status))
+    }
+
+    /// Returns the incarnation of the server that the latest connection leads to.
+    pub fn incarnation(&self) -> Option<Incarnation> {
+        Some(Arc::clone(&self.accepted.as_ref()?.incarnation))
     }
 
     /// Records a status that was read on the latest connection. Returns false if the server has

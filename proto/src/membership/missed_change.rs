@@ -5,6 +5,8 @@
 //! cluster runs on nodes that the old view does not name. A bootstrap or `force` of the old view
 //! would create a second cluster.
 
+use std::sync::Arc;
+
 use crate::membership::cluster_name::origin;
 use crate::membership::identity::{
     identifies, is_listed, is_same_server, is_served_by_member, supersedes,
@@ -39,9 +41,12 @@ pub fn may_have_joined<'s>(
 /// The members' time in quarantine says nothing about the locks that this server granted before it
 /// lost its data. Even one that remembers its removal may have rejoined and forgotten that. A second
 /// address of an included server is left out.
-pub fn may_have_lost_locks(status: &NodeStatus, included: &[NodeStatus]) -> bool {
+pub(super) fn may_have_lost_locks<'s>(
+    status: &NodeStatus,
+    mut included: impl Iterator<Item = &'s NodeStatus>,
+) -> bool {
     let is_same = |other: &NodeStatus| other.incarnation == status.incarnation;
-    status.served().is_none() && !included.iter().any(is_same)
+    status.served().is_none() && !included.any(is_same)
 }
 
 /// Returns true if a member of either view serves `later`, which a bootstrap of the same cluster has
@@ -129,14 +134,14 @@ pub(crate) fn is_same_node(member: &Node, (name, address): (&str, &str)) -> bool
 /// which they may have lost since (T5). A view with another cluster name wins despite a lower epoch only
 /// if the `statuses` show a member that serves it, because nothing updates a retired node's view.
 pub fn latest_known<'s>(
-    found: Option<View>,
+    found: Option<Arc<View>>,
     statuses: impl IntoIterator<Item = &'s NodeStatus>,
-    remembered: Option<View>,
-) -> Option<View> {
+    remembered: Option<Arc<View>>,
+) -> Option<Arc<View>> {
     let is_served = found
         .as_ref()
         .is_some_and(|view| is_served_by_member(view, statuses));
-    let cluster = found.as_ref().map(View::cluster);
+    let cluster = found.as_deref().map(View::cluster);
     let remembered = remembered.filter(|it| !is_served || cluster == Some(it.cluster()));
     remembered
         .into_iter()

@@ -33,6 +33,20 @@ pub fn epoch_from_time(time: Duration) -> u32 {
     hours.min(u64::from(EPOCH_LIMIT / 8 * 7)) as u32
 }
 
+/// Returns the value at which a server starts the counter of sharded keys when it leaves its quarantine
+/// for a view of `epoch` at the Unix time `time` (T12). `adopt.lua` implements this.
+///
+/// The floor grows faster than a server can grant locks, so fences keep rising if an empty restart
+/// brings back the same epoch. It is zero once the clock is hours past the epoch.
+pub fn counter_floor(epoch: u32, time: Duration) -> u64 {
+    const COUNTS_PER_MICROSECOND: u128 = 32;
+    const MAX_FLOOR: u64 = 1 << 41;
+    let start =
+        EPOCH_ORIGIN + Duration::from_secs(3600) * epoch.saturating_sub(BOOTSTRAP_EPOCH_GAP);
+    let floor = u64::try_from(time.saturating_sub(start).as_micros() * COUNTS_PER_MICROSECOND);
+    floor.ok().filter(|&it| it <= MAX_FLOOR).unwrap_or(0)
+}
+
 /// Whether a view's members can still decide the next view, and how the cluster recovers if not.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum VoteOutlook {

@@ -6,6 +6,7 @@ pub(crate) mod adoption;
 mod advice;
 mod clock_epoch;
 mod conflict;
+mod decision;
 pub(crate) mod key_prefix;
 pub(crate) mod monitor;
 mod names;
@@ -19,9 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Facts, Inspector, Server};
-use ringlock::proto::membership::identity::{current_views, stored_view};
-use ringlock::proto::membership::missed_change::prefers_stored;
-use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
+use ringlock::proto::membership::decision::{Document, Observation};
 use ringlock::proto::membership::seal::is_sealed;
 use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
@@ -30,8 +29,8 @@ use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, ViewId};
 use serde::Serialize;
 
 pub(crate) use self::advice::Advice;
-pub(crate) use self::clock_epoch::epoch_ahead_text;
 pub(crate) use self::conflict::{SPLIT_ADVICE, is_split};
+pub(crate) use self::decision::newest;
 pub(crate) use self::state::{State, shutdown_advice};
 use crate::output::{Exit, Failure};
 
@@ -157,8 +156,7 @@ impl Cluster {
         let mut snapshot = ClusterSnapshot {
             view: newest(&server_reports),
             server_reports,
-            answering_unlisted: Vec::new(),
-            serving_elsewhere: Vec::new(),
+            elsewhere: Vec::new(),
         };
         let unasked = match &snapshot.view {
             None => snapshot.stored_members_elsewhere(),
@@ -168,13 +166,8 @@ impl Cluster {
             let node = self.config.reach_at(&member.name, &member.address);
             let node = Node::new(&self.config, &node)?;
             let report = ServerReport::from_node(&node).await;
-            let serving = report.seen.as_ref().ok().and_then(Inspection::serving);
-            let known = snapshot.view.as_ref().map(View::id);
-            if serving.is_some() && known.is_none_or(|known| serving == Some(known)) {
-                snapshot.serving_elsewhere.push(member.clone());
-            }
             if report.answers() {
-                snapshot.answering_unlisted.push(member.name);
+                snapshot.elsewhere.push(report.observation());
             }
         }
         Ok(snapshot)
@@ -185,8 +178,7 @@ impl Cluster {
         ClusterSnapshot {
             server_reports: inspect_all(&self.configured).await,
             view: None,
-            answering_unlisted: Vec::new(),
-            serving_elsewhere: Vec::new(),
+            elsewhere: Vec::new(),
         }
     }
 
@@ -226,7 +218,7 @@ async fn inspect(server: &Server) -> Result<Inspection<'_>, NodeError> {
         inspector,
         facts,
         status,
-        document,
+        document: Document::parse(document.as_deref()),
         served_for,
         quarantined_for,
         refusal,
@@ -299,7 +291,7 @@ pub(crate) struct Inspection<'a> {
     pub(crate) inspector: Inspector<'a>,
     pub(crate) facts: Facts,
     pub(crate) status: NodeStatus,
-    document: Option<Arc<str>>,
+    document: Document,
     /// How long the node has been serving, if it reports that.
     served_for: Option<Duration>,
     /// How long the node has been quarantined or sealed.
@@ -325,7 +317,14 @@ impl Inspection<'_> {
 
     /// Returns true if the server has a view's document, whether or not it serves that view.
     pub(crate) fn has_document(&self) -> bool {
-        self.document.is_some()
+        !matches!(self.document, Document::Missing)
+    }
+
+    fn view(&self) -> Option<&Arc<View>> {
+        match &self.document {
+            Document::View(view) => Some(view),
+            _ => None,
+        }
     }
 
     /// Returns the view that the server serves, if the server is suitable for locks.
@@ -344,10 +343,7 @@ pub(crate) struct ClusterSnapshot<'a> {
     pub(crate) view: Option<View>,
     /// The members that are reachable at their address in the view, but have no report from that
     /// address.
-    answering_unlisted: Vec<String>,
-    /// The subset of `answering_unlisted` that serves the view. Routers use these members even
-    /// though the file is outdated.
-    serving_elsewhere: Vec<Member>,
+    elsewhere: Vec<Observation>,
 }
 
 /// Returns whether the current view is known, and if not, why.
@@ -376,13 +372,6 @@ impl ClusterSnapshot<'_> {
         let mut server_reports = self.server_reports.iter();
         let server_report = server_reports.find(|server_report| server_report.name == name)?;
         server_report.seen.as_ref().ok().map(|seen| &seen.status)
-    }
-
-    /// Returns true if half or more of the view's members have lost their data and all answer, so
-    /// that a bootstrap brings the cluster back.
-    pub(crate) fn has_lost_majority(&self) -> bool {
-        let outlook = |view| vote_outlook(view, |name| self.status(name));
-        self.view.as_ref().map(outlook) == Some(VoteOutlook::NeedsBootstrap)
     }
 
     /// Returns an earlier node in the list that is the same server.
@@ -483,30 +472,10 @@ impl ClusterSnapshot<'_> {
     }
 }
 
-/// Returns the newest served view whose document is readable, or a later stored view if the serving
-/// nodes have missed that one (T10).
-pub(crate) fn newest(server_reports: &[ServerReport<'_>]) -> Option<View> {
-    let seen = server_reports.iter().filter_map(|s| s.seen.as_ref().ok());
-    let statuses: Vec<_> = seen.clone().map(|seen| &seen.status).collect();
-    let views = seen.filter_map(|seen| {
-        let document = seen.document.as_ref()?;
-        View::read(seen.serving()?, document).ok()
-    });
-    let views: Vec<View> = views.collect();
-    let current = current_views(&views, &statuses).into_iter();
-    let served = current.max_by_key(|view| view.id())?.clone();
-    let status = |name: &str| {
-        let member = served.member(served.index_of(name)?);
-        let report = server_reports.iter().find(|it| it.matches_member(member))?;
-        Some(&report.seen.as_ref().ok()?.status)
-    };
-    let stored = newest_stored(server_reports).filter(|it| prefers_stored(&served, it, status));
-    stored.or(Some(served))
-}
-
 /// Returns the newest view that a server has, whether or not it serves that view.
 fn newest_stored(server_reports: &[ServerReport<'_>]) -> Option<View> {
     let seen = server_reports.iter().filter_map(|it| it.seen.as_ref().ok());
-    let views = seen.filter_map(|seen| stored_view(seen.document.as_ref()?).ok());
-    views.max_by_key(View::id)
+    seen.filter_map(Inspection::view)
+        .max_by_key(|it| it.id())
+        .map(|it| View::clone(it))
 }

@@ -15,7 +15,6 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Config, NodeConfig, OnDataLoss};
 
 use crate::cluster::{Cluster, Inspection, Node, ServerReport, key_prefix, newest};
-use crate::connection::connect_fail_fast;
 use crate::output::{Exit, Failure};
 
 /// The default name of the configuration file.
@@ -165,11 +164,10 @@ impl ConfigSource {
     }
 
     /// Completes a URL list with the settings stored in its cluster.
-    pub(crate) async fn complete(&self, mut config: Config) -> Result<Config, Failure> {
+    pub(crate) async fn complete(&self, config: Config) -> Result<Config, Failure> {
         let Self::Nodes { .. } = self else {
             return Ok(config);
         };
-        connect_fail_fast(&mut config);
         let seeds = config.nodes.iter().map(|node| Node::new(&config, node));
         // In-memory nodes cannot be queried from another process.
         let Ok(seeds) = seeds.collect::<Result<Vec<Node>, _>>() else {

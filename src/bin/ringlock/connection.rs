@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use ringlock::proto::time::with_drift_margin;
 use ringlock::{
     Cause, Config, ConnectProgress, Error, Init, NodeCause, OnDataLoss, Router, RouterBuilder,
 };
@@ -11,8 +12,8 @@ use tokio::sync::watch;
 use crate::cluster::IN_MEMORY;
 use crate::output::{Exit, Failure, Output, span};
 
-/// The connect timeout: an operator needs to learn of an outage within seconds.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a connect waits for nodes before it says so.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// The pause between two attempts to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -31,16 +32,14 @@ const MIN_ANNOUNCED_WAIT: Duration = Duration::from_secs(1);
 /// other nodes, so the operator must check that (D12).
 pub(crate) const INIT_ADVICE: &str = "if the cluster has other nodes, list them too, because bootstrapping only some creates a second cluster; with all nodes listed, check them with `ringlock doctor` and run `ringlock init`";
 
-/// Connects a router that never initializes a cluster, adopts the served view, and fails fast in an
-/// outage.
+/// Connects a router that never initializes a cluster, and adopts the served view.
 pub(crate) async fn connect(config: Config) -> Result<Router, Failure> {
     connect_retrying(config, |_| false).await
 }
 
 /// Warns if `config` differs from the running cluster. For commands that find nothing to bootstrap
 /// now, but would use `config` after a data loss (D12).
-pub(crate) async fn warn_if_outdated(mut config: Config, output: Output) {
-    connect_fail_fast(&mut config);
+pub(crate) async fn warn_if_outdated(config: Config, output: Output) {
     // The command itself reports an outage.
     if let Err(error @ (Error::TopologyMismatch { .. } | Error::LessSafe { .. })) =
         RouterBuilder::from(config).report_differences().await
@@ -65,7 +64,6 @@ pub(crate) async fn connect_retrying(
     config = config.as_served();
     // This router locks nothing, so it may manage a cluster with either setting.
     config.router.on_data_loss = OnDataLoss::Continue;
-    connect_fail_fast(&mut config);
     let connected = loop {
         match Router::connect(config.clone()).await {
             Err(error) if should_retry(&error) => tokio::time::sleep(RETRY_DELAY).await,
@@ -74,7 +72,7 @@ pub(crate) async fn connect_retrying(
     };
     connected.map_err(|error| match error {
         // The error would blame a setting that the user did not choose.
-        Error::Uninitialised { detail } if !is_forbidden && detail.contains("init = \"never\"") => {
+        Error::Uninitialised { .. } if !is_forbidden => {
             let message = "no node serves a view: the cluster is new, or its servers restarted or lost their data";
             Failure::new(Exit::Failed, message).next(INIT_ADVICE)
         }
@@ -106,10 +104,12 @@ pub(crate) async fn connect_for(
                 .connect()
                 .await
             {
-                // For example, a promoted server waits for its replicas. Each connect has retried
-                // for `connect_timeout`, so this loop needs no pause.
-                Err(error @ Error::InitRefused(_))
-                    if error.is_transient() && began.elapsed() < retry_for => {}
+                // A failover may be in progress. Each connect has retried for `connect_timeout`, so
+                // this loop needs no pause. Servers that are down are awaited only on request.
+                Err(error)
+                    if error.is_transient()
+                        && (wait.is_some() || !matches!(error, Error::Unreachable { .. }))
+                        && began.elapsed() < retry_for => {}
                 connected => return connected,
             }
         }
@@ -119,13 +119,15 @@ pub(crate) async fn connect_for(
         let mut announced = waits.clone();
         // The result does not matter: `waits` shows whether a wait has begun meanwhile.
         let _ = tokio::time::timeout(FINISH_TIMEOUT, announced.wait_for(Option::is_some)).await;
-        let remaining = *waits.borrow();
-        tokio::time::sleep(
-            remaining
-                .filter(|_| wait.is_none())
-                .map_or(Duration::ZERO, |it| it + limit),
-        )
-        .await;
+        // `--wait` need not cover the `view_lease` that a bootstrap of several nodes adds to `max_ttl`.
+        let is_nearly_over =
+            |left| config.nodes.len() > 1 && left <= with_drift_margin(config.router.view_lease);
+        let extension = match *waits.borrow() {
+            Some(left) if wait.is_none() => left + limit,
+            Some(left) if is_nearly_over(left) => left + config.router.connect_timeout,
+            _ => Duration::ZERO,
+        };
+        tokio::time::sleep(extension).await;
     };
     let connected = tokio::select! {
         connected = connect => connected,
@@ -158,7 +160,7 @@ fn announcer(
                 remaining.send_replace(Some(*left)).is_none() && *left >= MIN_ANNOUNCED_WAIT
             }
             _ => {
-                began.elapsed() >= CONNECT_TIMEOUT
+                began.elapsed() >= NOTICE_DELAY
                     && !is_unreachable_reported.swap(true, Ordering::Relaxed)
             }
         };
@@ -184,10 +186,6 @@ fn not_ready(remaining: Option<Duration>) -> Failure {
         "the cluster is not ready: it starts serving once all earlier locks have expired, in {left}"
     );
     Failure::new(Exit::Failed, message).next(RESUME_ADVICE)
-}
-
-pub(crate) fn connect_fail_fast(config: &mut Config) {
-    config.router.connect_timeout = config.router.connect_timeout.min(CONNECT_TIMEOUT);
 }
 
 /// Rejects in-memory nodes, which would exist only in this process.

@@ -21,7 +21,6 @@ use crate::cluster::{Cluster, ClusterSnapshot, State, ViewState};
 use crate::commands::status::hot::{self, TimedPulse};
 use crate::commands::status::outage::Availability;
 use crate::commands::status::without_view;
-use crate::connection::connect_fail_fast;
 use crate::followed_keys::{FollowedKey, FollowedKeys};
 use crate::output::Failure;
 
@@ -121,11 +120,10 @@ impl Overview {
 /// Polls the servers and passes each overview to `publish`. Returns only if the configuration
 /// yields no servers to inspect.
 pub(crate) async fn observe(
-    mut config: Config,
+    config: Config,
     pace: PollOptions,
     mut publish: impl FnMut(Overview),
 ) -> Result<Infallible, Failure> {
-    connect_fail_fast(&mut config);
     let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
     loop {
         // Each iteration observes the servers of one view.

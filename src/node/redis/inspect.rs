@@ -40,9 +40,6 @@ pub use self::server::{Credentials, Server};
 #[doc(hidden)]
 pub use crate::node::redis::connection::server_info::EVICTION_CHOICES;
 
-/// The timeout for each request.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The number of TIME samples. The one with the shortest round trip is used, because it gives the
 /// tightest bound on the clock offset.
 const CLOCK_READINGS: usize = 3;
@@ -432,7 +429,9 @@ impl Inspector<'_> {
         let closed = || NodeError::new(NodeErrorKind::Closed, "the connection is closed");
         let mut exchange = self.exchange.take().ok_or_else(closed)?;
         let answer = question(&mut exchange);
-        let answer = StallAwareTimeout::new(REPLY_TIMEOUT).limit(answer).await;
+        let answer = StallAwareTimeout::new(self.server.reply_timeout())
+            .limit(answer)
+            .await;
         let answer = answer.unwrap_or_else(|| Err(self.server.timeout_error()))?;
         self.exchange = Some(exchange);
         Ok(answer)

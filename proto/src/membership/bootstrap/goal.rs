@@ -29,12 +29,12 @@ pub struct Goal {
     pub is_unused: bool,
     /// The latest view that the process knows. Each quarantined server stores it.
     pub known_view: Option<View>,
-    /// The views with other cluster names that the goal [covers](Self::cover).
+    /// The views with other cluster names that the goal covers (T11).
     pub foreign_views: Vec<View>,
     /// The nodes that keep their foreign view in quarantine, so that a process which continues the
     /// bootstrap covers it too (T11).
     pub keep_view_on: BTreeSet<String>,
-    /// The configured nodes, if they [may be newer](Self::cover_missed_change) than the known view.
+    /// The configured nodes, if they may be newer than the known view (T10).
     pub configured_nodes: Vec<Node>,
 }
 
@@ -85,7 +85,7 @@ impl Goal {
 
     /// Applies the `configured` value of `on_data_loss` if it is stricter (A3). A view with
     /// `"continue"` may come from a snapshot that predates a change to `"wait"`.
-    pub fn keep_waiting(&mut self, configured: &Topology) {
+    pub(crate) fn keep_waiting(&mut self, configured: &Topology) {
         if !configured
             .on_data_loss()
             .accepts(self.topology.on_data_loss())
@@ -103,7 +103,11 @@ impl Goal {
     ///
     /// # Errors
     /// [`Conflict`]: this bootstrap would not stop the cluster of one of the views.
-    pub fn cover(&mut self, foreign: &ForeignViews, abandoned: &[Node]) -> Result<(), Conflict> {
+    pub(crate) fn cover(
+        &mut self,
+        foreign: &ForeignViews,
+        abandoned: &[Node],
+    ) -> Result<(), Conflict> {
         let known = self.known_view.iter().flat_map(View::members);
         let stopped = known.chain(&self.topology.nodes).chain(abandoned);
         foreign.check(stopped)?;
@@ -116,7 +120,7 @@ impl Goal {
 
     /// Applies the epochs, times and permit limits of foreign `views` that the process has read
     /// earlier, and that the servers may have lost since (T11).
-    pub fn cover_remembered<'v>(&mut self, views: impl IntoIterator<Item = &'v View>) {
+    pub(crate) fn cover_remembered<'v>(&mut self, views: impl IntoIterator<Item = &'v View>) {
         for view in views {
             if self.known_view.as_ref().map(View::cluster) != Some(view.cluster()) {
                 self.cover_view(view);
@@ -138,7 +142,7 @@ impl Goal {
 
     /// Makes a restart safe even if its view has missed a change to the `configured` nodes or permit
     /// limits (T10).
-    pub fn cover_missed_change(&mut self, configured: &Topology) {
+    pub(crate) fn cover_missed_change(&mut self, configured: &Topology) {
         self.limit_permits(configured);
         self.configured_nodes.clone_from(&configured.nodes);
         if let Some(view) = &self.known_view {
@@ -221,11 +225,11 @@ impl Goal {
     /// stricter. The remaining nodes are a minority, and may have missed a change (F1).
     ///
     /// The limits of the `chosen` prefixes stay as they are: the operator has set them with the force.
-    pub fn cover_configuration(&mut self, configured: &Topology, chosen: &[&str]) {
+    pub(crate) fn cover_configuration(&mut self, configured: &Topology, chosen: &[String]) {
         let wait = configured.max_ttl() + configured.view_lease();
         self.requirements.wait = self.requirements.wait.max(wait);
         self.keep_waiting(configured);
-        let is_chosen = |limit: &PermitLimit| chosen.contains(&limit.prefix.as_str());
+        let is_chosen = |limit: &PermitLimit| chosen.contains(&limit.prefix);
         let mut kept = self.topology.permits.clone();
         kept.retain(is_chosen);
         self.limit_permits(configured);

@@ -46,6 +46,7 @@ pub struct NodeError {
     kind: NodeErrorKind,
     message: Arc<str>,
     is_unsent: bool,
+    is_replica: bool,
 }
 
 impl NodeErrorKind {
@@ -113,6 +114,7 @@ impl NodeError {
             kind,
             message: message.into(),
             is_unsent: false,
+            is_replica: false,
         }
     }
 
@@ -141,13 +143,16 @@ impl NodeError {
     /// Creates the error for a node whose address leads to a replica.
     #[doc(hidden)]
     pub fn replica() -> Self {
-        Self::new(NodeErrorKind::Unsuitable, Self::REPLICA_MESSAGE)
+        Self {
+            is_replica: true,
+            ..Self::new(NodeErrorKind::Unsuitable, Self::REPLICA_MESSAGE)
+        }
     }
 
     /// Returns true if the node's address leads to a replica, as it can during a failover.
     #[doc(hidden)]
     pub fn is_replica(&self) -> bool {
-        self.message.ends_with(Self::REPLICA_MESSAGE)
+        self.is_replica
     }
 
     /// Returns the kind of failure.

@@ -4,7 +4,7 @@ use ringlock::proto::membership::identity::is_listed;
 use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
 
-use super::{ClusterSnapshot, ServerReport};
+use super::ClusterSnapshot;
 use crate::output::printable;
 
 impl ClusterSnapshot<'_> {
@@ -27,19 +27,30 @@ impl ClusterSnapshot<'_> {
 
     /// Returns true if the node serves at the view's address, and not at the configured one.
     pub(crate) fn serves_elsewhere(&self, name: &str) -> bool {
-        self.serving_elsewhere.iter().any(|it| it.name == name)
+        let is_shown = |id| self.view.as_ref().is_none_or(|view| view.id() == id);
+        self.elsewhere
+            .iter()
+            .any(|it| *it.name == *name && it.served().is_some_and(is_shown))
+    }
+
+    /// Returns true if the node answers at the view's address, which is not the configured one.
+    pub(crate) fn answers_elsewhere(&self, name: &str) -> bool {
+        self.elsewhere.iter().any(|it| *it.name == *name)
     }
 
     /// Describes where the cluster runs, if a member is serving but no member's address is
     /// configured. An unavailable configured member needs the usual repair, regardless of the other
     /// members.
     pub(crate) fn served_elsewhere(&self) -> Option<String> {
-        let member = self.serving_elsewhere.first();
-        let Member { name, address, .. } = member.filter(|_| self.view.is_none())?;
+        let member = self
+            .elsewhere
+            .iter()
+            .find(|it| it.served().is_some() && self.view.is_none())?;
         if self.stored_members_elsewhere().len() < self.stored_view()?.len() {
             return None;
         }
-        let [name, address] = [name, address].map(|text| printable(text.as_bytes()));
+        let [name, address] =
+            [&*member.name, &member.address].map(|text| printable(text.as_bytes()));
         Some(format!(
             "no configured server serves a view, but node {name} does at {address}: correct the url"
         ))
@@ -66,21 +77,6 @@ impl ClusterSnapshot<'_> {
             report.name == name && (is_dead_alias || self.address_in_view(report).is_some())
         })
     }
-}
-
-/// Returns true if the node answers at the configured address or at the view's.
-pub(crate) fn answers_anywhere(snapshot: &ClusterSnapshot<'_>, report: &ServerReport<'_>) -> bool {
-    report.answers() || snapshot.answering_unlisted.contains(&report.name)
-}
-
-/// Returns true if some members can be inspected only at the view's address, and the others at
-/// the configured one.
-pub(crate) fn is_complete_at_view_addresses(snapshot: &ClusterSnapshot<'_>) -> bool {
-    let reports = snapshot.server_reports.iter();
-    let mut failed = reports
-        .filter(|it| snapshot.is_member(&it.name) && it.seen.is_err())
-        .peekable();
-    failed.peek().is_some() && failed.all(|it| snapshot.answering_unlisted.contains(&it.name))
 }
 
 /// Returns true if a majority of the served view's members have their data, at either address.

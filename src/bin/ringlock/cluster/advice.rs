@@ -1,23 +1,23 @@
 //! Ready-to-run commands that repair a cluster.
 
 use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::identity::{follows_failovers, identifies, is_listed};
+use ringlock::proto::membership::decision::{Decision, Refusal};
+use ringlock::proto::membership::identity::{follows_failovers, identifies};
 use ringlock::proto::membership::missed_change::may_have_joined;
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
-use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::view::View;
-use ringlock::proto::quorum::majority;
-use ringlock::{Config, Init};
+
+use ringlock::{Config, Error, Init};
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Inspection, SPLIT_ADVICE, State, ViewState, conflict};
+use super::{ClusterSnapshot, Inspection, SPLIT_ADVICE, State, conflict};
 use crate::init_policy;
 use crate::output::printable;
 
 const ABORT: &str = "ringlock abort";
 const READMIT: &str = "ringlock readmit --wait";
-const READMITS: &str = "readmits the nodes and waits until they serve, and if half or more lost their data, ends all leases and pauses all keys; a running router does that too; after a DNS or virtual-IP failover, first stop or demote the old primary and move the address";
+const READMITS: &str = "waits until the nodes serve again, which a running router also brings about; after a failover, first stop or demote the old primary";
 const BOOTSTRAPS: &str = "bootstraps the cluster; list all its nodes, because bootstrapping only some creates a second cluster; after a DNS or virtual-IP failover, first stop or demote the old primary";
 
 /// The repair steps for an operator.
@@ -32,6 +32,9 @@ pub(crate) struct Advice {
     pub(crate) if_lost: Vec<String>,
     /// The edits to make in every configuration file before running `if_lost`.
     if_lost_edits: Vec<String>,
+    /// The `plan` command that replaces the unreachable nodes.
+    #[serde(skip)]
+    replacement: Option<String>,
     /// The unreachable nodes.
     #[serde(skip)]
     lost: Vec<String>,
@@ -82,7 +85,7 @@ impl Advice {
             ));
         }
         if self.may_be_hidden && !self.if_lost.is_empty() {
-            lines.push("next: check the sentinels or Redis Cluster servers in the urls first: a primary that they do not report may still be granting locks".into());
+            lines.push("next: wait for the automatic failover; if none comes, check the sentinels or Redis Cluster servers in the urls first: a primary that they do not report may still be granting locks".into());
         }
         if !self.if_lost.is_empty() {
             let edits = self.if_lost_edits.iter();
@@ -91,9 +94,12 @@ impl Advice {
                 "a force has begun: keep the abandoned nodes down, and start any others; if the command is no longer running, repeat it; only if every unreachable node is permanently lost".into()
             } else if self.if_lost == [ABORT] {
                 format!("start {}, or roll the change back", self.lost.join(", "))
+            } else if let Some(replacement) = &self.replacement {
+                lines.push(format!("next: start {}, with or without data, or move to a new server with `{replacement}`", self.lost.join(", ")));
+                "or continue with fewer nodes".into()
             } else {
                 format!(
-                    "start {}, with or without data, or an empty server at the same address (a node that a force has abandoned must be emptied first; if a node now runs elsewhere, such as on a promoted replica, correct its url instead); only if that is impossible, and the servers never return with their data",
+                    "start {}, with or without data, or an empty server at the same address; only if the servers never return with their data",
                     self.lost.join(", ")
                 )
             };
@@ -133,11 +139,18 @@ impl ClusterSnapshot<'_> {
             advice.unlisted = self.unlisted_members();
         }
         let known = self.view.as_ref().or(stored.as_ref());
-        advice.conflict = known
-            .filter(|view| !self.can_vote(view))
-            .and_then(|view| conflict::find(view, config, &self.server_reports))
-            .map(|conflict| format!("resolve the conflicting views: {conflict}"))
-            .or_else(|| conflict::is_split(self).then(|| SPLIT_ADVICE.into()));
+        let decision = self.decision(config);
+        let bootstraps = matches!(decision, Decision::Bootstrap(_));
+        advice.conflict = match decision {
+            Decision::Refuse(Refusal::Conflict(conflict)) => {
+                Some(format!("resolve the conflicting views: {conflict}"))
+            }
+            _ if conflict::is_split(self) => Some(SPLIT_ADVICE.into()),
+            Decision::Refuse(refusal @ (Refusal::Diverges(_) | Refusal::Topology(_))) => {
+                Some(printable(Error::from(refusal).to_string().as_bytes()))
+            }
+            _ => None,
+        };
         if advice.conflict.is_some() || self.view.is_none() {
             advice.views = conflict::describe_views(&self.server_reports);
         }
@@ -147,16 +160,7 @@ impl ClusterSnapshot<'_> {
         advice.possible_members = known
             .map(|it| self.silent_possible_members(it))
             .unwrap_or_default();
-        // A bootstrap needs every member.
-        let is_complete = |view: &View| {
-            self.lost_among(view.members()).is_empty()
-                && self.serving_elsewhere.is_empty()
-                && advice.possible_members.is_empty()
-        };
-        let awaits_force = advice.is_forcing && known.is_some_and(|view| !is_complete(view));
-        if self.view_state() == ViewState::None && !awaits_force
-            || self.has_lost_majority() && self.view.as_ref().is_some_and(is_complete)
-        {
+        if bootstraps {
             if init == Init::Never || stored.is_none() {
                 advice.run("ringlock init", BOOTSTRAPS);
             } else {
@@ -170,9 +174,10 @@ impl ClusterSnapshot<'_> {
             return advice;
         };
         advice.lost = self.lost_among(view.members());
-        if self.view.is_some() && self.can_vote(view) {
+        if self.view.is_some() && self.poll().can_vote(view) {
             self.add_repairs(view, &mut advice);
             advice.add_removal(view);
+            advice.replacement = self.replacement(view, &advice.lost);
         } else {
             advice.lost.extend(advice.possible_members.clone());
             // If only joining nodes are lost, `force` can keep the replicas by rolling back.
@@ -193,20 +198,10 @@ impl ClusterSnapshot<'_> {
             .filter_map(|it| QuarantineRecord::from_status(self.status(&it.name)?));
         // A remaining node serves the old view until the force has quarantined it.
         let is_pending = |epoch| {
-            (self.view.as_ref()).is_none_or(|view| view.id().epoch <= epoch && !self.can_vote(view))
+            (self.view.as_ref())
+                .is_none_or(|view| view.id().epoch <= epoch && !self.poll().can_vote(view))
         };
         records.any(|it| it.requirements.is_forced && is_pending(it.requirements.epoch))
-    }
-
-    /// Returns true if enough members are reachable and still have their data to vote on the next
-    /// view.
-    pub(super) fn can_vote(&self, view: &View) -> bool {
-        let status = |name: &str| self.status(name);
-        let voters = view.acceptors().filter(|&node| {
-            status(&view.member(node).name).is_some_and(|status| is_listed(view, node, status))
-        });
-        voters.count() >= majority(view.acceptors().len())
-            && vote_outlook(view, status) == VoteOutlook::Votes
     }
 
     /// Returns the configured nodes that do not answer, and may have joined after `view` (T10).
@@ -226,9 +221,25 @@ impl ClusterSnapshot<'_> {
             let mut reports = self.server_reports.iter();
             let has_answered = reports.any(|it| it.matches_member(member) && it.answers());
             (!has_answered || self.is_misaddressed(&member.name))
-                && !self.answering_unlisted.contains(&member.name)
+                && !self.answers_elsewhere(&member.name)
         });
         lost.map(|member| member.name.clone()).collect()
+    }
+
+    /// Returns the command that replaces the `lost` nodes, by the servers that the file has in their place.
+    fn replacement(&self, view: &View, lost: &[String]) -> Option<String> {
+        let change = |name: &String| {
+            let successor = self
+                .server_reports
+                .iter()
+                .find(|it| it.name == *name && self.address_in_view(it).is_some());
+            let url = successor.map_or("NEW_URL".into(), |it| it.node.server.address());
+            let [old, new, url] = [name, &format!("{name}-new"), &url].map(|it| shell_quote(it));
+            format!("replace {old} --by {new} --url {url}")
+        };
+        let changes: Vec<_> = lost.iter().map(change).collect();
+        (view.next().is_none() && !lost.is_empty())
+            .then(|| format!("ringlock plan {} --out plan.json", changes.join(" --and ")))
     }
 
     /// Adds the commands for a cluster that can vote.

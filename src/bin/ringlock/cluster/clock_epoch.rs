@@ -21,10 +21,3 @@ impl ClusterSnapshot<'_> {
         Some(humantime::format_rfc3339_seconds(UNIX_EPOCH + until).to_string())
     }
 }
-
-/// Explains a result of [`ClusterSnapshot::epoch_ahead_until`].
-pub(crate) fn epoch_ahead_text(until: &str) -> String {
-    format!(
-        "until {until}, a total data loss, a loss on all up-to-date nodes, a restore of older snapshots or a failover to lagging replicas could make fencing tokens decrease; if that happens, use `ringlock raise-fences`"
-    )
-}

@@ -1,13 +1,14 @@
-//! Finds views on the servers that belong to a second cluster (D12), or that prevent a bootstrap (T11).
+//! Finds views on the servers that belong to a second cluster (D12).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ringlock::proto::membership::cluster_name::origin;
-use ringlock::proto::membership::foreign_views::{Conflict, ForeignViews, ServerView};
-use ringlock::proto::membership::identity::{identify, stored_view};
-use ringlock::proto::membership::topology::Node;
+use ringlock::proto::membership::foreign_views::ServerView;
+use ringlock::proto::membership::identity::identify;
+
+use ringlock::ViewId;
 use ringlock::proto::membership::view::View;
-use ringlock::{Config, ViewId};
 
 use super::{ClusterSnapshot, Inspection, ServerReport};
 use crate::output::{printable, span};
@@ -46,7 +47,7 @@ pub(crate) fn is_split(snapshot: &ClusterSnapshot<'_>) -> bool {
     snapshot.member_of_other_cluster().is_some()
         || stored.any(|it| {
             it.belongs_elsewhere(&shown)
-                && (it.view.id().epoch >= shown.id().epoch || !snapshot.can_vote(&shown))
+                && (it.view.id().epoch >= shown.id().epoch || !snapshot.poll().can_vote(&shown))
         })
 }
 
@@ -59,7 +60,7 @@ pub(super) fn describe_views(reports: &[ServerReport<'_>]) -> Vec<String> {
             servers.push(report.node.name.clone());
         }
     }
-    let describe = |(view, servers): (View, Vec<String>)| {
+    let describe = |(view, servers): (Arc<View>, Vec<String>)| {
         let members: Vec<_> = view
             .members()
             .map(|it| printable(it.address.as_bytes()))
@@ -85,10 +86,7 @@ pub(super) fn view_of_other_cluster(
     report: &ServerReport<'_>,
 ) -> Option<ViewId> {
     let view = snapshot.view.as_ref()?;
-    // Reading a document builds its ring, which a healthy cluster should not pay for on every node.
-    if report.seen.as_ref().ok()?.status.served() == Some(view.id()) {
-        return None;
-    }
+
     let server = server_view(report)?;
     let own = &server.view;
     if server.status.served().is_none() {
@@ -108,37 +106,11 @@ pub(super) fn view_of_other_cluster(
     (own.cluster() != view.cluster() && !is_replaced).then(|| own.id())
 }
 
-/// Returns the conflict that remains even if a bootstrap stops the members of `known` and the
-/// configured nodes.
-pub(super) fn find(
-    known: &View,
-    config: &Config,
-    reports: &[ServerReport<'_>],
-) -> Option<Conflict> {
-    let with_address = |node: Node| {
-        let report = reports.iter().find(|it| it.node.name == node.name)?;
-        Some(Node {
-            name: report.name.clone(),
-            address: report.node.server.address(),
-            ..node
-        })
-    };
-    let configured: Vec<Node> = config
-        .layout()
-        .nodes
-        .into_iter()
-        .filter_map(with_address)
-        .collect();
-    ForeignViews::new(known, reports.iter().filter_map(server_view))
-        .check(known.members().chain(&configured))
-        .err()
-}
-
 fn server_view(report: &ServerReport<'_>) -> Option<ServerView> {
     let seen = report.seen.as_ref().ok()?;
     Some(ServerView {
         node: report.name.clone(),
         status: seen.status.clone(),
-        view: stored_view(seen.document.as_ref()?).ok()?,
+        view: Arc::clone(seen.view()?),
     })
 }

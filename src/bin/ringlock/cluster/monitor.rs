@@ -6,6 +6,7 @@ use std::time::Instant;
 use futures_util::StreamExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
+use ringlock::proto::membership::decision::Document;
 use ringlock::{NodeError, ViewId};
 
 use super::{Cluster, ClusterSnapshot, Inspection, ServerReport, inspect};
@@ -81,7 +82,8 @@ impl Inspection<'_> {
     /// Polls the server again.
     async fn refresh(&mut self) -> Result<(), NodeError> {
         self.facts = self.inspector.facts().await?;
-        (self.status, self.document) = self.inspector.status(&self.facts).await?;
+        let (status, document) = self.inspector.status(&self.facts).await?;
+        (self.status, self.document) = (status, Document::parse(document.as_deref()));
         self.served_for = self.inspector.served_for().await?;
         Ok(())
     }

@@ -3,7 +3,7 @@
 
 use ringlock::Config;
 use ringlock::proto::membership::identity::{identify, is_listed};
-use ringlock::proto::membership::names::{ConfiguredNode, renamed_members};
+
 use ringlock::proto::membership::shortfall::Shortfall;
 use ringlock::proto::membership::view::View;
 
@@ -11,18 +11,10 @@ use super::{ClusterSnapshot, ServerReport, key_prefix};
 
 /// Renames each server to its name in the cluster, as a router does.
 pub(super) fn adopt_cluster_names(view: &View, server_reports: &mut [ServerReport<'_>]) {
-    let configured: Vec<_> = server_reports
-        .iter()
-        .map(|report| ConfiguredNode {
-            name: &report.name,
-            address: report.node.server.address(),
-            status: report.seen.as_ref().ok().map(|seen| &seen.status),
-        })
-        .collect();
-    for (index, node) in renamed_members(view, &configured) {
-        server_reports[index]
-            .name
-            .clone_from(&view.member(node).name);
+    for (own, served) in super::decision::poll(server_reports).renamed_members(view) {
+        if let Some(report) = server_reports.iter_mut().find(|it| it.name == *own) {
+            report.name = served;
+        }
     }
 }
 

@@ -44,7 +44,7 @@ impl ClusterSnapshot<'_> {
         if awaits_view(self, &report.name) {
             return None;
         }
-        let Some(view) = self.view.as_ref().filter(|view| self.can_vote(view)) else {
+        let Some(view) = self.view.as_ref().filter(|view| self.poll().can_vote(view)) else {
             return self.bootstrap_ends_in();
         };
         let listed = view.nonce(view.index_of(&report.name)?);

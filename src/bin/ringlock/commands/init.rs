@@ -16,7 +16,7 @@ use crate::cluster::addresses::has_intact_majority;
 use crate::cluster::adoption::{adoption_problem, has_serving_majority};
 use crate::cluster::{Cluster, ClusterSnapshot, key_prefix};
 use crate::config_source::{ConfigSource, SourceOptions};
-use crate::connection::{RESUME_ADVICE, connect_fail_fast, refuse_memory, warn_if_outdated};
+use crate::connection::{RESUME_ADVICE, refuse_memory, warn_if_outdated};
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
@@ -173,8 +173,7 @@ pub(crate) fn report_initialized(view: &View, output: Output) -> Result<ExitCode
 }
 
 /// Connects, and shows the progress of the bootstrap that this may need.
-pub(crate) async fn connect(mut config: Config, output: Output) -> Result<Router, Failure> {
-    connect_fail_fast(&mut config);
+pub(crate) async fn connect(config: Config, output: Output) -> Result<Router, Failure> {
     connect_with(config.into(), output).await
 }
 

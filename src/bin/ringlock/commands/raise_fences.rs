@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use ringlock::proto::membership::decision::Decision;
 use ringlock::rebalancer::{Phase, Progress, RaiseLimit, RaiseRefusal, RebalanceError};
 use ringlock::{Config, Fence};
 use serde::Serialize;
@@ -71,7 +72,10 @@ pub(crate) async fn run(
     let raise = async {
         // The connect comes first, because it restamps the nodes that kept their data (C9, C13).
         let connected = connect(config.clone()).await;
-        if Cluster::new(&config)?.snapshot().await?.has_lost_majority() {
+        if matches!(
+            Cluster::new(&config)?.snapshot().await?.decision(&config),
+            Decision::Bootstrap(_)
+        ) {
             let message = "half or more of the nodes lost their data, so they cannot vote to raise the fences";
             let next = "run `ringlock init`, then repeat the command";
             return Err(Failure::new(Exit::Failed, message).next(next));

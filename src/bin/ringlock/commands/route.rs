@@ -8,7 +8,7 @@ use clap::Args;
 use ringlock::{Config, Error, Init, Router};
 use serde::Serialize;
 
-use crate::connection::{INIT_ADVICE, connect_fail_fast};
+use crate::connection::INIT_ADVICE;
 use crate::key_text::KeyText;
 use crate::output::{Exit, Failure, Output};
 use crate::table::Table;
@@ -60,7 +60,6 @@ pub(crate) async fn run(
     let is_embedded = |url: &str| url.starts_with("memory://");
     if !config.nodes.iter().all(|node| is_embedded(&node.url)) {
         config.router.init = Init::Never;
-        connect_fail_fast(&mut config);
     }
     let key = options.key.as_bytes();
     let router = Router::connect(config).await.map_err(|error| match error {

@@ -13,7 +13,7 @@ use serde::Serialize;
 use self::outage::{Availability, Outage};
 use crate::cluster::{
     Advice, Cluster, ClusterSnapshot, DATA_LOSS_WARNING, Inspection, SPLIT_ADVICE, State,
-    ViewState, epoch_ahead_text, format_address, is_split, key_prefix,
+    ViewState, format_address, is_split, key_prefix,
 };
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
@@ -391,9 +391,7 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
     if status.on_data_loss == Some(OnDataLoss::Continue) {
         text += &format!("\n{DATA_LOSS_WARNING}");
     }
-    if let Some(until) = &status.epoch_ahead_until {
-        text += &format!("\n{}", epoch_ahead_text(until));
-    }
+
     text += &status.hot.as_ref().map_or_else(String::new, hot::human);
     steps.iter().fold(text, |text, step| text + "\n" + step)
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use memchr::memmem;
 
-use crate::clock;
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
@@ -17,9 +16,6 @@ use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::NodeError;
-
-/// The timeout of the query.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The uptime is a difference of whole seconds, so it may be this much too high.
 const ROUNDING_MARGIN: Duration = Duration::from_secs(1);
@@ -47,11 +43,14 @@ const REPLACES: [&str; 7] = [
 ///
 /// A Sentinel or Redis Cluster address proves nothing, because it may just have led to another
 /// server.
-pub(crate) async fn query(address: &Address, incarnation: &str) -> Option<Duration> {
+pub(crate) async fn query(
+    address: &Address,
+    incarnation: &str,
+    attempt: Attempt,
+) -> Option<Duration> {
     if address.is_located() {
         return None;
     }
-    let attempt = Attempt::until(clock::now() + QUERY_TIMEOUT);
     let asked = async {
         let mut exchange = Exchange::open(address, &attempt).await.ok()?;
         let identity = exchange.identify().await.ok()?;
@@ -67,8 +66,7 @@ pub(crate) async fn query(address: &Address, incarnation: &str) -> Option<Durati
 }
 
 /// Returns the uptime of the server at `address`, if it passes the checks for a durable node (C9).
-pub(crate) async fn uptime_if_durable(address: &Address) -> Option<Duration> {
-    let attempt = Attempt::until(clock::now() + QUERY_TIMEOUT);
+pub(crate) async fn uptime_if_durable(address: &Address, attempt: Attempt) -> Option<Duration> {
     let asked = async {
         let mut exchange = Exchange::open(address, &attempt).await.ok()?;
         let identity = exchange.identify().await.ok()?;

@@ -134,7 +134,7 @@ impl<'a> Exchange<'a> {
         let error = broken(self.address, error);
         match self.address.target {
             ConnectTarget::Tcp { .. } if !self.has_answered => {
-                let hint = "before it answered: if it uses TLS on that port, write rediss://";
+                let hint = "before it answered: check that a server runs behind this address, and whether it needs rediss://";
                 NodeError::new(error.kind(), format!("{error}, {hint}"))
             }
             _ => error,

@@ -286,6 +286,19 @@ impl Identity {
 }
 
 impl Exchange<'_> {
+    /// Asks for the ID of the server's process, which is the start of its incarnation.
+    pub(crate) async fn run_id(&mut self) -> Result<String, NodeError> {
+        let answer = self
+            .ask(|out| command(out, &[b"INFO", b"server"]), 1)
+            .await?;
+        let mut identity = Identity::default();
+        identity.parse_section(Replies::new(&answer).bulk().unwrap_or_default());
+        identity
+            .fact("run_id")
+            .map(Into::into)
+            .ok_or_else(|| malformed_reply("INFO"))
+    }
+
     /// Asks for the server's identity.
     pub(crate) async fn identify(&mut self) -> Result<Identity, NodeError> {
         let (_, identity) = self.ask_identity(&[]).await?;

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::{Inspector, REPLY_TIMEOUT};
+use super::Inspector;
 use crate::clock;
 use crate::config::node_url::ignored_fields;
+use crate::config::timeouts::step_timeout;
 use crate::config::{Config, ConfigError, NodeConfig, Password, expand_variables};
 use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
@@ -144,7 +145,7 @@ impl Server {
             return None;
         };
         service
-            .failover_delay(&Attempt::until(clock::now() + REPLY_TIMEOUT))
+            .failover_delay(&Attempt::until(clock::now() + self.reply_timeout()))
             .await
     }
 
@@ -231,8 +232,17 @@ impl Server {
         self.address.database
     }
 
+    /// Returns the timeout for each request of an inspector.
+    pub(super) fn reply_timeout(&self) -> Duration {
+        2 * step_timeout(self.connect_timeout)
+    }
+
     pub(crate) fn timeout_error(&self) -> NodeError {
-        let message = format!("{} did not answer within {REPLY_TIMEOUT:?}", self.address);
+        let message = format!(
+            "{} did not answer within {:?}",
+            self.address,
+            self.reply_timeout()
+        );
         NodeError::new(NodeErrorKind::Timeout, message)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock;
+use crate::config::timeouts::step_timeout;
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::{self, Attempt};
 use crate::node::redis::connection::clock_monitor::ClockMonitor;
@@ -21,10 +22,9 @@ use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 
-/// The bounds of how long requests wait for a connection. They then fail with the step that the
+/// The least time that requests wait for a connection. They then fail with the step that the
 /// attempt has reached, while the attempt continues.
 const MIN_CONNECT_WAIT: Duration = Duration::from_millis(900);
-const MAX_CONNECT_WAIT: Duration = Duration::from_secs(2);
 
 /// The interval of the heartbeat that detects stalls of this process during a connect.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -176,7 +176,10 @@ impl ConnectionTask {
     async fn connect(&self) -> Result<Connection, NodeError> {
         let attempt = Attempt::begin(self.options.connect_timeout);
         let max_wait = self.options.connect_timeout / 2;
-        let max_wait = max_wait.clamp(MIN_CONNECT_WAIT, MAX_CONNECT_WAIT);
+        let max_wait = max_wait.clamp(
+            MIN_CONNECT_WAIT,
+            3 * step_timeout(self.options.connect_timeout),
+        );
         let mut report_at = Some(clock::now() + max_wait);
         let connecting = attempt::hedged(attempt::limit(self.options.connect_timeout), || {
             connect(&self.address, &self.options, &attempt)

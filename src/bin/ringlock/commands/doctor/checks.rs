@@ -9,8 +9,7 @@ use ringlock::{Config, NodeErrorKind};
 use crate::checklist::Report;
 
 use crate::cluster::{
-    ClusterSnapshot, Inspection, SPLIT_ADVICE, ServerReport, epoch_ahead_text, format_address,
-    is_split,
+    ClusterSnapshot, Inspection, SPLIT_ADVICE, ServerReport, format_address, is_split, key_prefix,
 };
 
 /// The setting that stops a whole Redis Cluster when any slot is unavailable.
@@ -112,6 +111,7 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
         }
         if names_redis_cluster(&address) {
             coverage(name, seen, report).await;
+            slot_migration(name, seen, report);
         }
         match seen.inspector.load_scripts().await {
             Ok(()) => report.ok("scripts", Some(name), "scripts can be loaded"),
@@ -197,7 +197,7 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
             report.fail("reachable", name, error.to_string(), remedy);
         }
         _ => {
-            let remedy = "start the server (and its sentinels, if any), or correct the node's url; if `ringlock force` abandoned the node, remove it from the configuration instead, and never start it with its data";
+            let remedy = "start the server, or correct the node's url; `ringlock status` shows how to replace it";
             report.fail("reachable", name, error.to_string(), remedy);
         }
     }
@@ -283,6 +283,28 @@ async fn durable(name: &str, address: &str, seen: &mut Inspection<'_>, report: &
     }
 }
 
+/// Warns of a primary whose replication ID changes with an atomic migration of any slot.
+fn slot_migration(name: &str, seen: &Inspection<'_>, report: &mut Report) {
+    let version: Vec<u32> = seen
+        .facts
+        .version()
+        .split('.')
+        .flat_map(str::parse)
+        .collect();
+    if seen.facts.family() == "Redis"
+        && version >= vec![8, 4]
+        && seen.facts.info("repl_backlog_active") == Some("0")
+    {
+        let detail = "the primary has no replica, so an atomic migration of any of its slots counts as a data loss";
+        report.warn(
+            "migration",
+            Some(name),
+            detail,
+            "give it a replica before you reshard, and wait until `ringlock status` passes again",
+        );
+    }
+}
+
 /// Checks whether the primary serves its slots when others are lost.
 async fn coverage(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
     match partial_coverage(&mut seen.inspector).await {
@@ -335,7 +357,7 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
     // a warning.
     let fences = snapshot.epoch_ahead_until().map_or_else(
         || "fencing tokens would keep increasing after a total data loss".into(),
-        |until| epoch_ahead_text(&until),
+        |until| format!("after a total data loss before {until}, run `ringlock raise-fences`"),
     );
     report.ok("fences", None, fences);
     let config = snapshot.with_cluster_names(config);
@@ -348,7 +370,7 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
     for difference in differences {
         let remedy = if is_split {
             SPLIT_ADVICE
-        } else if difference.starts_with("router.key_prefix") {
+        } else if key_prefix::conflict(&config, view.topology()).is_some() {
             Config::KEY_PREFIX_REMEDY
         } else {
             "give all routers the same configuration, or change the cluster's settings with `ringlock plan`"

@@ -54,10 +54,7 @@ pub(super) fn check(
             {
                 detail += "; an unfinished slot migration can lose locks unnoticed, so drain a node before its slot moves";
             }
-            // D10: during an outage, this could read as advice to replace a server.
-            if config.router.init != Init::Never && snapshot.view.is_some() {
-                detail += "; a spare server's uptime or earlier quarantine may count toward that wait, so restart it without data just before it takes over a node's address";
-            }
+
             report.ok(CHECK, None, detail);
         }
     }

@@ -32,12 +32,7 @@ pub(super) fn numbered(order: &ChangeOrder, apply: &str) -> String {
     let lines = (1..).zip(steps);
     let lines = lines.map(|(number, step)| format!("  {number}. {step}\n"));
     let mut text = format!("safe order\n{}", lines.collect::<String>());
-    if order
-        .before
-        .iter()
-        .chain(&order.after)
-        .any(|edit| edit.contains("url = "))
-    {
+    if order.has_new_urls {
         text += &format!("note: {CREDENTIALS_NOTE}\n");
     }
     text

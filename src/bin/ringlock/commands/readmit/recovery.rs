@@ -1,17 +1,17 @@
 //! The part of `readmit --wait` that bootstraps a cluster whose nodes cannot vote.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringlock::proto::membership::decision::Decision;
 use ringlock::proto::membership::missed_change::latest_known;
 use ringlock::proto::membership::view::View;
 use ringlock::{Config, Init, RouterBuilder};
 
-use crate::cluster::addresses::{
-    answers_anywhere, has_intact_majority, is_complete_at_view_addresses,
-};
+use crate::cluster::addresses::has_intact_majority;
 use crate::cluster::{Cluster, ClusterSnapshot, Inspection, ViewState};
 use crate::commands::init;
-use crate::connection::{CONNECT_TIMEOUT, INIT_ADVICE, connect, connect_fail_fast};
+use crate::connection::{INIT_ADVICE, connect};
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
 
@@ -26,7 +26,7 @@ pub(super) struct Recovery<'a> {
     patience: Duration,
     output: Output,
     /// The latest view seen during a wait. The servers may lose it before the bootstrap (T5).
-    last_view: Option<View>,
+    last_view: Option<Arc<View>>,
 }
 
 impl<'a> Recovery<'a> {
@@ -70,7 +70,7 @@ impl<'a> Recovery<'a> {
                 && let Ok(snapshot) = cluster.snapshot().await
             {
                 self.remember(&snapshot);
-                if may_need_bootstrap(&snapshot) {
+                if needs_connect(&snapshot, self.config) {
                     return;
                 }
             }
@@ -82,7 +82,7 @@ impl<'a> Recovery<'a> {
         let found = snapshot.view.clone().or_else(|| snapshot.stored_view());
         let reports = snapshot.server_reports.iter();
         let statuses = reports.filter_map(|it| snapshot.status(&it.name));
-        self.last_view = latest_known(found, statuses, self.last_view.take());
+        self.last_view = latest_known(found.map(Arc::new), statuses, self.last_view.take());
     }
 
     /// Connects like any router if too few nodes seem to have kept their data, which bootstraps the
@@ -96,7 +96,7 @@ impl<'a> Recovery<'a> {
             let _router = connect(self.config.clone()).await;
             snapshot = cluster.snapshot().await?;
         }
-        if !may_need_bootstrap(&snapshot) {
+        if !needs_connect(&snapshot, self.config) {
             self.remember(&snapshot);
             return Ok(false);
         }
@@ -111,16 +111,17 @@ impl<'a> Recovery<'a> {
             let message = "no view is known, so no node can be readmitted";
             return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
         }
-        let mut config = self.config.clone();
-        connect_fail_fast(&mut config);
-        let builder = RouterBuilder::from(config).recovering(self.last_view.take(), self.patience);
+        let builder = RouterBuilder::from(self.config.clone()).recovering(
+            self.last_view.take().map(Arc::unwrap_or_clone),
+            self.patience,
+        );
         let router = init::connect_with(builder, self.output).await?;
-        self.last_view = Some(View::clone(&router.view()));
+        self.last_view = Some(router.view());
         // Only the remembered view may have led to the cluster. The router then stores it on the
         // configured servers (M1), for the next steps and for later runs.
         let connected_at = Instant::now();
         while Cluster::new(self.config)?.snapshot().await?.view.is_none()
-            && connected_at.elapsed() < CONNECT_TIMEOUT
+            && connected_at.elapsed() < self.config.router.connect_timeout
         {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -136,7 +137,10 @@ fn blocker(snapshot: &ClusterSnapshot<'_>, named: &[String]) -> Option<String> {
         let error = match &report.seen {
             Ok(seen) if is_named || named.is_empty() => seen.not_ready()?,
             Err(error)
-                if is_named && snapshot.view.is_none() && !answers_anywhere(snapshot, report) =>
+                if is_named
+                    && snapshot.view.is_none()
+                    && !report.answers()
+                    && !snapshot.answers_elsewhere(&report.name) =>
             {
                 error
             }
@@ -146,11 +150,18 @@ fn blocker(snapshot: &ClusterSnapshot<'_>, named: &[String]) -> Option<String> {
     })
 }
 
-/// Returns true if a router may bootstrap the cluster. Unlike the snapshot, a router uses the view's
-/// address of a node whose configured one is outdated.
-fn may_need_bootstrap(snapshot: &ClusterSnapshot<'_>) -> bool {
-    !has_intact_majority(snapshot)
-        && (snapshot.view_state() == ViewState::None
-            || snapshot.has_lost_majority()
-            || is_complete_at_view_addresses(snapshot))
+/// Returns true if a connect would bootstrap the cluster, or would say why a bootstrap that is due
+/// cannot run.
+fn needs_connect(snapshot: &ClusterSnapshot<'_>, config: &Config) -> bool {
+    match snapshot.decision(config) {
+        Decision::Bootstrap(_) => true,
+        Decision::Join(_) => snapshot.view.is_none(),
+        _ => {
+            snapshot.view_state() == ViewState::None
+                || snapshot
+                    .view
+                    .as_ref()
+                    .is_some_and(|it| snapshot.poll().has_lost_majority(it))
+        }
+    }
 }

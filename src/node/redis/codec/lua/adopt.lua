@@ -27,6 +27,11 @@ if tonumber(member[3] or -1) < tonumber(ARGV[1]) then
   if time then
     local now = time[1] * 1000 + math.floor(time[2] / 1000)
     redis.call('HSET', KEYS[2], 'admitted', string.format('%.0f', now))
+    -- T12: `counter_floor` in proto/src/membership/recovery.rs is the specification.
+    local floor = ((time[1] - 1577836800 - (ARGV[1] - 16) * 3600) * 1000000 + time[2]) * 32
+    if floor > 0 and floor <= 2 ^ 41 then
+      redis.call('HSET', KEYS[3], '1/0/0', string.format('%.0f', floor))
+    end
   end
   redis.call('HSET', KEYS[2], 'epoch', ARGV[1], 'doc', ARGV[3])
   -- Leaves a trace in the command statistics that outlasts the deletion of all keys (T8).

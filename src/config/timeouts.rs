@@ -1,0 +1,15 @@
+//! The time limits of membership requests, which follow from `connect_timeout`.
+
+use std::time::Duration;
+
+/// The limit at the default settings.
+pub(crate) const MIN_STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A connection that is silent for this long is closed anyway.
+pub(crate) const MAX_STEP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns how long a node may take to answer a membership request. That needs up to two round trips,
+/// and a connect about ten.
+pub(crate) fn step_timeout(connect_timeout: Duration) -> Duration {
+    (connect_timeout / 5).clamp(MIN_STEP_TIMEOUT, MAX_STEP_TIMEOUT)
+}
