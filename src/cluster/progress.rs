@@ -127,7 +127,7 @@ impl Listener {
         let mut text = progress.to_string();
         if is_first {
             text += &format!(
-                "; if this cluster has never granted a lock, skip the wait by starting once with {}",
+                "; if this cluster has never granted a lock, skip the wait with `ringlock init --now`, or use {} for this one start",
                 self.init_advice
             );
         }

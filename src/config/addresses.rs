@@ -107,10 +107,15 @@ fn check_tls_parameters(nodes: &[NodeConfig]) -> Result<(), ConfigError> {
     let url = |node: &NodeConfig| expand_variables(&node.url).unwrap_or_default();
     let is_plain =
         |node: &&NodeConfig| NodeUrl::parse(&url(node)).is_ok_and(|it| it.is_unencrypted());
+    let relies_on_parameter = |url: String| asks_for_tls(&url) && !url.starts_with("rediss");
+    let problem = "lacks the TLS parameter of another url in the list: instead write rediss:// for each server that uses TLS";
     match nodes.iter().find(is_plain) {
-Some(plain) if nodes.iter().any(|it| asks_for_tls(&url(it))) => Err(ConfigError::Url { node: plain.name.clone(),
-problem: "lacks the TLS parameter of another url in the list: instead write rediss:// for each server that uses TLS".into() }),
-_ => Ok(()), }
+        Some(plain) if nodes.iter().map(url).any(relies_on_parameter) => Err(ConfigError::Url {
+            node: plain.name.clone(),
+            problem: problem.into(),
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// Derives a node's name from its URL: the address without the scheme or credentials.

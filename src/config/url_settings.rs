@@ -220,13 +220,14 @@ impl Config {
             .invalid_times
             .iter()
             .map(|it| (it.clone(), "correct or remove it"));
-        let skips_wait = (settings.text("init") == Some("now")).then(|| {
-            (
-                "with init=now, a key can have two holders after a server has restarted empty"
-                    .into(),
-                "remove it from the URL, now that the cluster exists",
-            )
-        });
+        let skips_wait = (settings.text("init").is_some() && self.router.init == crate::Init::Now)
+            .then(|| {
+                (
+                    "with init=now, a key can have two holders after a server has restarted empty"
+                        .into(),
+                    "remove it from the URL, now that the cluster exists",
+                )
+            });
         overridden.chain(invalid).chain(skips_wait).collect()
     }
 
@@ -280,6 +281,11 @@ mod tests {
         let config = url.into_config().unwrap();
         assert_eq!(config.router, RouterConfig::default());
         assert_eq!(config.nodes[0].url, url);
+    }
+
+    #[test]
+    fn a_list_may_mix_schemes_despite_a_redundant_tls_parameter() {
+        "redis://a,rediss://b?ssl=true".into_config().unwrap();
     }
 
     #[test]

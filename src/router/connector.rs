@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::lease::context::LeaseContext;
 use crate::lease::leases::{Defaults, Leases};
 use crate::proto::lease::Ttl;
+use crate::proto::membership::cluster_name::DEFAULT_KEY_PREFIX;
 use crate::proto::membership::decision::Knowledge;
 use crate::proto::membership::view::View;
 use crate::runtime::task;
@@ -149,13 +150,18 @@ fn is_outage(error: &Error) -> bool {
 
 fn defaults(config: &Config) -> Result<Defaults, ConfigError> {
     let router = &config.router;
+    let mut label = clean_label(&router.label.clone().unwrap_or_else(host_and_pid));
+    if label.is_none() && router.key_prefix != DEFAULT_KEY_PREFIX {
+        // Under a custom prefix, only the label tells a lock from application data.
+        label = clean_label("-");
+    }
     Ok(Defaults {
         ttl: Ttl::new(router.ttl, router.max_ttl).map_err(ConfigError::Ttl)?,
         wait: router.wait,
         max_hold: router.max_hold,
         max_local_handoffs: router.local_handoffs(),
         retain: RetainRules::from_config(config)?,
-        label: clean_label(&router.label.clone().unwrap_or_else(host_and_pid)),
+        label,
     })
 }
 

@@ -76,5 +76,26 @@ fn keys_outside_the_acl_and_data_under_a_custom_prefix_are_skipped() {
         let url = format!("redis://app:pw@127.0.0.1:{port}?key_prefix={prefix}");
         let run = testbed.run(&["--nodes", &url, "locks", "-o", "name"]);
         assert_eq!((run.code, &*run.stdout), (0, listed), "{run:?}");
+        assert_eq!(
+            run.stderr.contains("were not checked"),
+            prefix.is_empty(),
+            "{run:?}"
+        );
     }
+}
+
+#[test]
+fn a_lock_without_a_label_is_listed_under_a_custom_prefix() {
+    let testbed = Testbed::new(1, 1);
+    testbed.configure(&testbed.urls(), 1, "key_prefix = 'app:'\nlabel = ''");
+    testbed.init();
+    redis::Cmd::set_ex("app:session", &TOKEN[..32], 600)
+        .exec(&mut testbed.servers[0].client())
+        .unwrap();
+    let (program, urls) = (env!("CARGO_BIN_EXE_ringlock"), testbed.urls());
+    let run = testbed.run(&[
+        "exec", "job", "--", program, "--nodes", &urls[0], "locks", "-o", "name",
+    ]);
+    assert_eq!((run.code, &*run.stdout), (0, "job\n"), "{run:?}");
+    assert_eq!(testbed.run(&["locks", "-o", "name"]).stdout, "");
 }

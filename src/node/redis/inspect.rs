@@ -25,7 +25,7 @@ use crate::proto::node::message::{
 };
 
 mod facts;
-mod keyspace;
+
 mod pulse;
 mod readers;
 mod scan;
@@ -226,11 +226,8 @@ impl Inspector<'_> {
             }
         }
         self.find_readers(keys, &mut all).await?;
-        let is_lock = |it: &Entry| {
-            self.server
-                .keyspace
-                .is_lock(&it.holder(), it.remaining.is_some())
-        };
+        // A token without a label is only 32 hex digits, like a session ID or a digest.
+        let is_lock = |it: &Entry| !self.server.may_have_data() || it.holder().label().is_some();
         for (key, found) in keys.iter().zip(&mut all) {
             if key.as_permit().is_none() && !found.entries().iter().all(is_lock) {
                 *found = Found::NoLock;

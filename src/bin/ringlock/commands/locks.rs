@@ -214,6 +214,14 @@ async fn scan(
         Some(finish(inspector, begun, until).await)
     });
     let scans = with_slow_notice(search, options.time, output).await;
+    if scans
+        .iter()
+        .flatten()
+        .flatten()
+        .any(|it| it.has_denied_keys)
+    {
+        output.note("warning: keys that this user's ACL denies were not checked");
+    }
     let permits = scan_permits(snapshot, prefix, limit, until).await;
     let (mut keys, mut is_cut, mut is_unfinished) = (BTreeSet::new(), false, false);
     let permits = permits.into_iter().enumerate();

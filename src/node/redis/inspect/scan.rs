@@ -30,6 +30,8 @@ pub struct Scan {
     pub keys: Vec<Key>,
     /// Whether the list may be incomplete.
     pub is_cut: bool,
+    /// Whether keys were left out because the ACL denies them.
+    pub has_denied_keys: bool,
     search: Search,
 }
 
@@ -97,7 +99,7 @@ impl Inspector<'_> {
     pub async fn continue_scan(&mut self, scan: Scan) -> Result<Scan, NodeError> {
         let mut search = scan.search;
         let mut keys = BTreeSet::from_iter(scan.keys);
-        let mut rounds = 0;
+        let (mut rounds, mut has_denied_keys) = (0, scan.has_denied_keys);
         while rounds < MAX_SCAN_ROUNDS {
             let Some((wanted, others)) = search.types.split_first() else {
                 break;
@@ -108,9 +110,12 @@ impl Inspector<'_> {
             let answer = self.page(&search.cursor, &search.pattern, wanted).await?;
             let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
             // Reading a hundred values takes about as long as a round.
-            rounds += 1 + usize::from(self.server.keyspace.may_have_data) * names.len() / 100;
+            rounds += 1 + usize::from(self.server.may_have_data()) * names.len() / 100;
             let listed = names.into_iter().filter_map(|name| self.server.key(name));
-            keys.extend(self.without_data(listed.collect()).await?);
+            keys.extend(
+                self.without_data(listed.collect(), &mut has_denied_keys)
+                    .await?,
+            );
             if next == b"0" {
                 search.types = others;
             }
@@ -125,25 +130,32 @@ impl Inspector<'_> {
         Ok(Scan {
             keys,
             is_cut,
+            has_denied_keys,
             search,
         })
     }
 
-    /// Removes the application's keys , so that they do not use up a scan's limit.
-    async fn without_data(&mut self, mut keys: Vec<Key>) -> Result<Vec<Key>, NodeError> {
+    /// Removes the application's keys, so that they do not use up a scan's limit.
+    async fn without_data(
+        &mut self,
+        mut keys: Vec<Key>,
+        has_denied_keys: &mut bool,
+    ) -> Result<Vec<Key>, NodeError> {
         let server = self.server;
-        if !server.keyspace.may_have_data || keys.is_empty() {
+        if !server.may_have_data() || keys.is_empty() {
             return Ok(keys);
         }
         if server.key_prefix().is_empty() {
-            // SCAN also lists keys that the user may not access, and so cannot have locked.
+            // SCAN also lists keys that the user may not access.
             let write = |out: &mut Vec<u8>| {
                 keys.iter()
                     .for_each(|key| command(out, &[b"PTTL", &server.name(key)]))
             };
             let answers = self.ask(write, keys.len()).await?;
             let mut values = Replies::new(&answers);
+            let listed = keys.len();
             keys.retain(|_| !matches!(values.next(), Some(Value::Error(line)) if ErrorReply::parse(line).is_key_denial()));
+            *has_denied_keys |= keys.len() < listed;
         }
         let found = self.find(&keys).await?;
         let locks = keys
@@ -169,6 +181,7 @@ impl Inspector<'_> {
         let begun = Scan {
             keys: Vec::new(),
             is_cut: true,
+            has_denied_keys: false,
             search,
         };
         self.continue_scan(begun).await

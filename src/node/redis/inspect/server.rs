@@ -11,11 +11,11 @@ use crate::config::{Config, ConfigError, NodeConfig, Password, expand_variables}
 use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
-use crate::node::redis::inspect::keyspace::Keyspace;
 use crate::node::redis::options::{RedisOptions, permit_names};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::proto::lease::Key;
+use crate::proto::membership::cluster_name::DEFAULT_KEY_PREFIX;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
 /// The user and the password for a server.
@@ -66,7 +66,7 @@ impl fmt::Debug for Credentials {
 pub struct Server {
     address: Address,
     key_prefix: Vec<u8>,
-    pub(super) keyspace: Keyspace,
+
     ignored_parameters: Vec<String>,
     namespace: String,
     connect_timeout: Duration,
@@ -81,11 +81,11 @@ impl Server {
     /// which may contain a password.
     pub fn new(url: &str, options: &RedisOptions) -> Result<Self, String> {
         let address = Address::from_node(url, options)?;
-        let keyspace = Keyspace::from_prefix(&options.key_prefix);
+
         let options = options.clone().named_at(&address);
         Ok(Self {
             address,
-            keyspace,
+
             ignored_parameters: ignored_fields(url).into_iter().map(Into::into).collect(),
             key_prefix: options.key_prefix.into_bytes(),
             namespace: options.namespace,
@@ -124,9 +124,13 @@ impl Server {
             return Ok(None);
         }
         let options = RedisOptions::from_config(config, node);
-        let mut server = Self::new(&url, &options).map_err(problem)?;
-        server.keyspace.is_unlabeled = config.router.label.as_deref() == Some("");
-        Ok(Some(server))
+        Self::new(&url, &options).map(Some).map_err(problem)
+    }
+
+    /// Returns true if the key prefix is the application's choice. Another client's lock then cannot be
+    /// told from a cached value.
+    pub(super) fn may_have_data(&self) -> bool {
+        self.key_prefix() != DEFAULT_KEY_PREFIX.as_bytes()
     }
 
     /// Returns the address, without credentials.

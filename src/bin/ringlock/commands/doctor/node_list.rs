@@ -16,7 +16,10 @@ const CHECK: &str = "node list";
 /// members discovered through them.
 pub(super) fn check(given: &Config, config: &Config, view: &View, report: &mut Report) {
     check_max_ttl(given, view, report);
-    for (detail, remedy) in given.url_setting_problems(view.next().unwrap_or(view.topology())) {
+    // The data loss check reports `init`.
+    let mut settings = given.clone();
+    settings.router.init = ringlock::Init::default();
+    for (detail, remedy) in settings.url_setting_problems(view.next().unwrap_or(view.topology())) {
         report.warn("url settings", None, detail, remedy);
     }
     let members = &view.next().unwrap_or(view.topology()).nodes;
