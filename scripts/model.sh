@@ -17,6 +17,6 @@ trap 'rm -f "$rows"' EXIT
 mutants=$("${model[@]}" --list "$@" | grep -c '^mutants::' || true)
 result=0
 "${model[@]}" --include-ignored --nocapture --test-threads 1 "$@" \
-  | grep --line-buffered -E ' states +[0-9.]+ s$|survives in|^test result' | tee "$rows" || result=$?
-printf 'mutants caught: %s of %s\n' "$(grep -c ' breaks ' "$rows" || true)" "$mutants"
+  | grep --line-buffered -E ' states +[0-9.]+ s$|survives in|caught: |^test result' | tee "$rows" || result=$?
+printf 'mutants caught: %s of %s\n' "$(grep -c 'caught: ' "$rows" || true)" "$mutants"
 exit "$result"

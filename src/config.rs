@@ -1,26 +1,23 @@
 //! Router configuration, loaded from a TOML file or built in code.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ringlock_ring::{DEFAULT_VNODES, Format};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::proto::confusables::trimmed;
-use crate::proto::lease::{Ttl, TtlError};
+use crate::proto::lease::Ttl;
 use crate::proto::membership::cluster_name::DEFAULT_KEY_PREFIX;
-use crate::proto::membership::topology::{
-    MAX_DURATION, Node, Override, PermitLimit, Topology, TopologyError,
-};
+use crate::proto::membership::topology::{MAX_DURATION, Node, Override, PermitLimit, Topology};
 use crate::proto::membership::view::View;
 
 mod addresses;
 pub(crate) mod credentials;
 mod duration;
 pub(crate) mod environment;
+mod error;
 mod file;
 mod key_prefix;
 mod node;
@@ -40,12 +37,12 @@ pub(crate) mod url_settings;
 pub use self::addresses::IntoConfig;
 pub use self::duration::parse_duration;
 pub(crate) use self::environment::expand_variables;
+pub use self::error::ConfigError;
 pub use self::node::NodeConfig;
 use self::origin::Origin;
 pub use self::password::Password;
 pub use self::retain::RetainConfig;
 use self::retain::RetainRules;
-use self::source_text::append_source;
 use self::url_settings::UrlSettings;
 #[doc(inline)]
 pub use crate::proto::membership::data_loss::OnDataLoss;
@@ -324,78 +321,6 @@ pub struct TlsConfig {
     /// A server name to accept in certificates, as an alternative to the host in the URL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-}
-
-/// An invalid or unreadable configuration. As with [`Error`](crate::Error), `{:#}` prints the
-/// source on the same line.
-#[derive(Clone, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConfigError {
-    /// The file cannot be read.
-    #[error(fmt = unread)]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        #[source]
-        error: Arc<std::io::Error>,
-    },
-    /// The text is invalid TOML, or has an unknown, missing or malformed setting.
-    #[error("{}line {line}: {message}", origin(path.as_deref()))]
-    Syntax {
-        /// The file, if the text is from one.
-        path: Option<PathBuf>,
-        /// The line number, starting at 1.
-        line: usize,
-        /// The problem in that line.
-        message: String,
-    },
-    /// The nodes, ring settings and replica counts do not form a valid topology.
-    #[error(transparent)]
-    Topology(#[from] TopologyError),
-    /// The default TTL is out of range.
-    #[error(fmt = ttl_unfit)]
-    Ttl(#[source] TtlError),
-    /// A setting is out of range.
-    #[error("{setting} = {value}: {remedy}")]
-    Setting {
-        /// The setting's name.
-        setting: &'static str,
-        /// The rejected value.
-        value: String,
-        /// The requirement that the value must meet.
-        remedy: &'static str,
-    },
-    /// A node's URL is invalid. The URL itself is not shown: it may contain a
-    /// password.
-    #[error("node {node}: its url {problem}")]
-    Url {
-        /// The node's name.
-        node: String,
-        /// The problem, and what to write instead.
-        problem: String,
-    },
-}
-
-/// Prints the message and its source, because a `main` that returns an error shows this form.
-impl fmt::Debug for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self:#}")
-    }
-}
-
-fn unread(path: &Path, error: &Arc<std::io::Error>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    write!(f, "cannot read {}", path.display())?;
-    append_source(f, error)
-}
-
-fn ttl_unfit(error: &TtlError, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    f.write_str("router.ttl is invalid")?;
-    append_source(f, error)
-}
-
-fn origin(path: Option<&Path>) -> String {
-    path.map_or_else(String::new, |path| format!("{}: ", path.display()))
 }
 
 impl Config {

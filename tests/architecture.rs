@@ -618,7 +618,7 @@ fn every_check_that_a_rule_cites_exists() {
 }
 
 #[test]
-fn the_guide_lists_every_assumption_of_the_protocol() {
+fn an_operating_rule_covers_every_assumption_of_the_protocol() {
     let protocol = read("docs/PROTOCOL.md").unwrap();
     let guide = read("docs/guide/assumptions.md").unwrap();
     let assumptions: Vec<&str> = rules(&protocol)
@@ -626,10 +626,17 @@ fn the_guide_lists_every_assumption_of_the_protocol() {
         .filter(|id| id.starts_with('D'))
         .collect();
     assert!(assumptions.len() > 10, "{assumptions:?}");
+    let rows = (1..)
+        .take_while(|rule| guide.contains(&format!("\n{rule}. **")))
+        .map(|rule| {
+            protocol
+                .lines()
+                .find(|it| it.starts_with(&format!("| {rule}. ")))
+                .unwrap()
+        });
+    let covered: BTreeSet<_> = rows.flat_map(|row| row.split([' ', ','])).collect();
     for id in assumptions {
-        let is_listed =
-            guide.contains(&format!("- **{id}** ")) || guide.contains(&format!("| {id} |"));
-        assert!(is_listed, "{id}");
+        assert!(covered.contains(id), "{id}");
     }
 }
 

@@ -40,8 +40,9 @@ use crate::losses::{
     OWNER_LOST, REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
 };
 use crate::lowered_epochs::{
-    EARLIER_SNAPSHOT, RESTARTED_AFTER_RAISE, RESUMED_WITH_FEWER_NODES, RESUMED_WITH_OTHER_PREFIX,
-    RESUMED_WITH_SHORTER_TTL, RESUMED_WITHOUT_WAIT, SNAPSHOT_ON_FORMER_PRIMARY,
+    EARLIER_SNAPSHOT, OLD_VIEW_RETURNS, RESTARTED_AFTER_RAISE, RESUMED_WITH_FEWER_NODES,
+    RESUMED_WITH_OTHER_PREFIX, RESUMED_WITH_SHORTER_TTL, RESUMED_WITHOUT_WAIT,
+    SNAPSHOT_ON_FORMER_PRIMARY,
 };
 use crate::mid_extend::MID_EXTEND;
 use crate::missed_changes::{
@@ -105,6 +106,7 @@ macro_rules! each_is_caught {
         $(#[$attribute])*
         fn $test() {
             is_caught($kind::$mutant, $scenario);
+            println!("caught: {}", stringify!($test));
         })*
     };
 }
@@ -290,7 +292,7 @@ each_is_caught! { Mutant;
     with_a_foreign_ttl_ignored: ForeignViewIgnored in RESUMED_WITH_SHORTER_TTL,
     with_foreign_members_ignored: ForeignViewIgnored in RESUMED_WITH_FEWER_NODES,
     with_a_foreign_prefix_ignored: ForeignViewIgnored in RESUMED_WITH_OTHER_PREFIX,
-    with_an_old_view_restarted_early: ShortBootstrapWait in crate::lowered_epochs::OLD_VIEW_RETURNS,
+    with_an_old_view_restarted_early: ShortBootstrapWait in OLD_VIEW_RETURNS,
     with_the_higher_epoch_preferred: HigherEpochPreferred in EARLIER_SNAPSHOT,
     with_a_joining_node_without_the_view: StoredViewIgnored in REJOINING,
     with_a_force_finished_in_parts: RecordIgnored in FORCE_WITH_PARTIAL_FILES,

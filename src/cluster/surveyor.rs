@@ -78,9 +78,12 @@ impl<'a> Surveyor<'a> {
         &self.snapshots[&group]
     }
 
-    /// Returns the nodes of `start`, each as it was last polled.
+    /// Returns the nodes of `start`.
     pub(crate) fn handles(&self, start: &Start) -> Vec<NodeHandle> {
-        let polled = self.snapshots.values().rev().flat_map(|it| &it.handles);
+        // Since their poll, the seeds may have learned their sentinels from the view (T9).
+        let seeds = self.registry.seeds();
+        let later = self.snapshots.range(Group::Members..).rev();
+        let polled = later.flat_map(|(_, it)| &it.handles).chain(&seeds);
         start
             .servers
             .iter()

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::clock::{self, StallAwareTimeout};
-
 use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::node::message::NodeErrorKind;

@@ -274,7 +274,14 @@ fn status_names_a_stored_member_that_the_file_lacks() {
     testbed.servers.iter().for_each(save);
     testbed.servers.iter_mut().for_each(RedisServer::restart);
     let (human, _) = testbed.both(&["status"], 4);
-    assert!(human.contains("the stored view also has c at"), "{human}");
+    assert!(
+        human.contains(&format!(
+            "c ({}); if those are the current nodes",
+            testbed.urls()[2]
+        )),
+        "{human}"
+    );
+    assert!(!human.contains("ringlock readmit"), "{human}");
 }
 
 #[test]

@@ -47,10 +47,11 @@ fn fences_that_went_down_in_a_total_data_loss_are_raised() {
     assert_eq!(seconds, hour_after * 3600);
     let (doctor, checks) = testbed.both(&["doctor"], 0);
     assert_eq!(checks["verdict"], "ok", "{doctor}");
-    for text in [text, doctor] {
-        let sentence = format!("until {until}, a total data loss");
-        assert!(text.contains(&sentence), "{text}");
-    }
+    assert!(
+        doctor.contains(&format!("a total data loss before {until}")),
+        "{doctor}"
+    );
+    assert!(!text.contains("data loss"), "{text}");
 
     testbed.servers.iter_mut().for_each(RedisServer::kill);
     testbed.servers = (0..3).map(|_| RedisServer::start()).collect();

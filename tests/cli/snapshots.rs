@@ -217,7 +217,9 @@ fn a_stored_member_that_is_gone_is_named_with_the_way_out() {
         .for_each(RedisServer::restart);
     let run = testbed.run(&["exec", "k", "--", "true"]);
     assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.stderr.contains("ringlock force"), "{run:?}");
+    assert!(run.stderr.contains("ringlock status"), "{run:?}");
+    let run = testbed.run(&["status"]);
+    assert!(run.stdout.contains("ringlock force --abandon c"), "{run:?}");
     let run = testbed.run(&["doctor"]);
     assert_eq!(run.code, 4, "{run:?}");
     assert!(run.stdout.contains("other members: c ("), "{run:?}");
@@ -485,5 +487,23 @@ fn a_durable_server_without_its_stamp_counts_as_having_lost_its_data() {
         testbed.interrupt(&["init"], "waiting until all earlier locks");
         let run = testbed.run(&["locks"]);
         assert!(run.stderr.contains("a holder may still run"), "{run:?}");
+    }
+}
+
+#[test]
+fn the_replacement_that_status_prints_for_a_dead_node_works() {
+    let mut testbed = Testbed::short(4, 3, 1);
+    testbed.servers[2].kill();
+    let (human, _) = testbed.both(&["status"], 4);
+    let printed = human
+        .split('`')
+        .find_map(|it| it.strip_prefix("ringlock plan "))
+        .expect(&human);
+    let arguments = printed
+        .replace("NEW_URL", &testbed.urls()[3])
+        .replace(" --out plan.json", "");
+    change(&testbed, &arguments);
+    for key in 0..8 {
+        succeed(&testbed, &format!("ringlock exec k{key} -- true"));
     }
 }

@@ -9,6 +9,7 @@
 )]
 
 #[cfg(feature = "test-util")]
+mod counter_floor;
 mod decisions;
 mod deployments;
 mod distant_servers;
@@ -19,6 +20,8 @@ mod lifecycle;
 mod node_death;
 mod one_server;
 mod paused_router;
+mod pauses;
 mod raise_fences;
 mod rebalancing;
 mod renewal;
+mod virtual_ip;

@@ -222,8 +222,15 @@ fn summarize_check(entries: &[&Check]) -> String {
     };
     let nodes = |wanted: &str| {
         let entries = entries.iter().filter(|check| finding(check) == wanted);
-        let nodes = entries.map(|check| check.node.as_deref().unwrap_or(&check.detail));
-        nodes.collect::<Vec<_>>().join(", ")
+        let mut nodes: Vec<_> = entries
+            .map(|check| match &check.node {
+                Some(node) => node.as_str(),
+                None if check.verdict == CheckStatus::Ok => &check.detail,
+                None => "see above",
+            })
+            .collect();
+        nodes.dedup();
+        nodes.join(", ")
     };
     let mut findings: Vec<String> = entries.iter().map(finding).collect();
     let mut known = BTreeSet::new();

@@ -93,21 +93,21 @@ struct State {
 
 /// The server's socket; it may change.
 #[derive(Clone, Debug)]
-pub struct Target(Arc<Mutex<PathBuf>>);
+pub struct Target<T = PathBuf>(Arc<Mutex<T>>);
 
-impl Target {
-    /// The server on this Unix socket.
-    pub fn new(socket: PathBuf) -> Self {
+impl<T: Clone> Target<T> {
+    /// The server on this socket.
+    pub fn new(socket: T) -> Self {
         Self(Arc::new(Mutex::new(socket)))
     }
 
     /// The socket of the server now.
-    pub fn get(&self) -> PathBuf {
+    pub fn get(&self) -> T {
         self.0.lock().clone()
     }
 
     /// Routes new connections to another server.
-    pub fn set(&self, socket: PathBuf) {
+    pub fn set(&self, socket: T) {
         *self.0.lock() = socket;
     }
 }
@@ -148,10 +148,15 @@ impl Proxy {
     /// # Errors
     /// The process is out of ports or file descriptors.
     pub fn tcp(target: &str, mode: Mode) -> io::Result<Self> {
-        Self::spawn(
-            Route::Tcp((Ipv4Addr::LOCALHOST, 0).into(), target.into()),
-            mode,
-        )
+        Self::virtual_ip(Target::new(target.into()), mode)
+    }
+
+    /// Like [`tcp`](Self::tcp), with a target that can change.
+    ///
+    /// # Errors
+    /// As [`tcp`](Self::tcp).
+    pub fn virtual_ip(target: Target<String>, mode: Mode) -> io::Result<Self> {
+        Self::spawn(Route::Tcp((Ipv4Addr::LOCALHOST, 0).into(), target), mode)
     }
 
     fn spawn(mut route: Route, mode: Mode) -> io::Result<Self> {

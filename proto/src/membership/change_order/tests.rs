@@ -86,7 +86,7 @@ fn each_change_has_its_order() {
     );
     check(
         replace_d,
-        r#"APPLY | remove [[node]] "d" | add [[node]] with name = "e", url = "memory://e", anchor = "d" | shut down the server of node d, memory://d"#,
+        r#"add [[node]] with name = "e", url = "memory://e" | APPLY | remove [[node]] "d" | [[node]] "e": set anchor = "d" | shut down the server of node d, memory://d"#,
     );
     check(
         |to| set_hosts(to, "1124"),

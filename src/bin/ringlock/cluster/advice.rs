@@ -7,7 +7,6 @@ use ringlock::proto::membership::missed_change::may_have_joined;
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::view::View;
-
 use ringlock::{Config, Error, Init};
 use serde::Serialize;
 
@@ -169,15 +168,15 @@ impl ClusterSnapshot<'_> {
         }
         let Some(view) = known else {
             let configured = config.layout();
-            advice.lost = self.lost_among(&configured.nodes);
+            advice.lost = lost_among(self, &configured.nodes);
             advice.add_force([&configured]);
             return advice;
         };
-        advice.lost = self.lost_among(view.members());
+        advice.lost = lost_among(self, view.members());
         if self.view.is_some() && self.poll().can_vote(view) {
             self.add_repairs(view, &mut advice);
             advice.add_removal(view);
-            advice.replacement = self.replacement(view, &advice.lost);
+            advice.replacement = replacement(self, view, &advice.lost);
         } else {
             advice.lost.extend(advice.possible_members.clone());
             // If only joining nodes are lost, `force` can keep the replicas by rolling back.
@@ -213,33 +212,6 @@ impl ClusterSnapshot<'_> {
                 && may_have_joined(view, node, |name| self.status(name))
         });
         silent.map(|it| it.name.clone()).collect()
-    }
-
-    /// Returns the `members` that do not answer.
-    fn lost_among<'n>(&self, members: impl IntoIterator<Item = &'n Node>) -> Vec<String> {
-        let lost = members.into_iter().filter(|member| {
-            let mut reports = self.server_reports.iter();
-            let has_answered = reports.any(|it| it.matches_member(member) && it.answers());
-            (!has_answered || self.is_misaddressed(&member.name))
-                && !self.answers_elsewhere(&member.name)
-        });
-        lost.map(|member| member.name.clone()).collect()
-    }
-
-    /// Returns the command that replaces the `lost` nodes, by the servers that the file has in their place.
-    fn replacement(&self, view: &View, lost: &[String]) -> Option<String> {
-        let change = |name: &String| {
-            let successor = self
-                .server_reports
-                .iter()
-                .find(|it| it.name == *name && self.address_in_view(it).is_some());
-            let url = successor.map_or("NEW_URL".into(), |it| it.node.server.address());
-            let [old, new, url] = [name, &format!("{name}-new"), &url].map(|it| shell_quote(it));
-            format!("replace {old} --by {new} --url {url}")
-        };
-        let changes: Vec<_> = lost.iter().map(change).collect();
-        (view.next().is_none() && !lost.is_empty())
-            .then(|| format!("ringlock plan {} --out plan.json", changes.join(" --and ")))
     }
 
     /// Adds the commands for a cluster that can vote.
@@ -366,4 +338,34 @@ fn fewer_replicas(topology: &Topology, replicas: usize) -> Option<usize> {
     let mut counts = (1..=replicas).rev().step_by(2);
     let max = counts.find(|&count| topology.replica_sets(count).is_ok())?;
     (max < replicas).then_some(max)
+}
+
+/// Returns the command that replaces the `lost` nodes, by the servers that the file has in their place.
+fn replacement(snapshot: &ClusterSnapshot<'_>, view: &View, lost: &[String]) -> Option<String> {
+    let change = |name: &String| {
+        let successor = snapshot
+            .server_reports
+            .iter()
+            .find(|it| it.name == *name && snapshot.address_in_view(it).is_some());
+        let url = successor.map_or("NEW_URL".into(), |it| it.node.server.address());
+        let [old, new, url] = [name, &format!("{name}-new"), &url].map(|it| shell_quote(it));
+        format!("replace {old} --by {new} --url {url}")
+    };
+    let changes: Vec<_> = lost.iter().map(change).collect();
+    (view.next().is_none() && !lost.is_empty())
+        .then(|| format!("ringlock plan {} --out plan.json", changes.join(" --and ")))
+}
+
+/// Returns the `members` that do not answer.
+fn lost_among<'n>(
+    snapshot: &ClusterSnapshot<'_>,
+    members: impl IntoIterator<Item = &'n Node>,
+) -> Vec<String> {
+    let lost = members.into_iter().filter(|member| {
+        let mut reports = snapshot.server_reports.iter();
+        let has_answered = reports.any(|it| it.matches_member(member) && it.answers());
+        (!has_answered || snapshot.is_misaddressed(&member.name))
+            && !snapshot.answers_elsewhere(&member.name)
+    });
+    lost.map(|member| member.name.clone()).collect()
 }

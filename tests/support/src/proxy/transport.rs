@@ -17,7 +17,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 #[derive(Clone, Debug)]
 pub(super) enum Route {
     Unix(PathBuf, Target),
-    Tcp(SocketAddr, String),
+    Tcp(SocketAddr, Target<String>),
 }
 
 impl Route {
@@ -37,7 +37,7 @@ impl Route {
     pub(super) async fn connect_to_server(&self) -> io::Result<Box<dyn Stream>> {
         match self {
             Self::Unix(_, target) => Ok(Box::new(UnixStream::connect(target.get()).await?)),
-            Self::Tcp(_, target) => with_nodelay(TcpStream::connect(target).await?),
+            Self::Tcp(_, target) => with_nodelay(TcpStream::connect(target.get()).await?),
         }
     }
 }

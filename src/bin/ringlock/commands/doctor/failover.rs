@@ -81,7 +81,7 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
     } else {
         let limit = describe_limit(snapshot, &names);
         let detail = format!(
-            "{exposed} of {members} nodes can fail over while the old primary keeps granting locks ({}): {limit}; ringlock stops such a server only if it is reachable and behind sentinels that all know of the failover",
+            "{exposed} of {members} nodes can fail over while the old primary keeps granting locks ({}): {limit}; ringlock stops such a server only on a best-effort basis",
             unprotected.join("; ")
         );
         report.warn(CHECK, None, detail, REMEDY);

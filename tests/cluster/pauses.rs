@@ -1,0 +1,126 @@
+//! Measures the guide's table of what ordinary events cost.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use ringlock::Router;
+use ringlock_test_support::proxy::{Mode, Proxy, Target};
+use ringlock_test_support::{RedisServer, ms};
+use tokio::time::sleep;
+
+const SETTINGS: [(&str, &str); 2] = [
+    ("default", "max_ttl=30s"),
+    (
+        "short",
+        "ttl=2s&max_ttl=3s&view_lease=1s&node_timeout=500ms",
+    ),
+];
+const LEASES: usize = 12;
+const PROBED_KEYS: usize = 60;
+const DURATION: Duration = Duration::from_secs(65);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Event {
+    /// This many servers crash, and start empty after 2 s.
+    Crash(usize),
+    /// One server answers nothing for 20 s.
+    Freeze,
+    /// The address moves to a promoted replica, and the old primary keeps running.
+    Failover,
+}
+
+/// Tries a key twice a second. Returns the time from its first failure to the end of its last.
+async fn pause_of(router: &Router, key: String) -> Duration {
+    let (started, mut fence) = (Instant::now(), None);
+    let (mut failed_at, mut pause, mut is_down) = (None, Duration::ZERO, false);
+    while started.elapsed() < DURATION {
+        let (tried_at, result) = (Instant::now(), router.try_acquire(&key).await);
+        if let Ok(lease) = result {
+            assert!(fence.replace(lease.fence()) < Some(lease.fence()));
+            if std::mem::take(&mut is_down) {
+                pause = failed_at.unwrap_or(tried_at).elapsed();
+            }
+        } else {
+            failed_at.get_or_insert(tried_at);
+            is_down = true;
+        }
+        sleep(ms(500)).await;
+    }
+    assert!(!is_down, "{key} has not recovered");
+    pause
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) -> String {
+    let start = |_| RedisServer::start_on_tcp(&["--repl-diskless-sync-delay", "0"]);
+    let (mut servers, ports): (Vec<_>, Vec<_>) = (0..nodes).map(start).unzip();
+    let mut urls: Vec<_> = ports
+        .iter()
+        .map(|it| format!("redis://127.0.0.1:{it}"))
+        .collect();
+    let target = Target::new(format!("127.0.0.1:{}", ports[0]));
+    let standby = (event == Event::Failover).then(|| {
+        let proxy = Proxy::virtual_ip(target.clone(), Mode::Pass).unwrap();
+        urls[0] = proxy.url();
+        let arguments = ["--replicaof", "127.0.0.1", &ports[0].to_string()];
+        (RedisServer::start_on_tcp(&arguments), proxy)
+    });
+    let url = format!("{}?replicas={replicas}&{settings}", urls.join(","));
+    let routers = join_all([(); 3].map(async |()| Router::connect(&url).await.unwrap())).await;
+    let hold = async |it: usize| {
+        routers[it % 3]
+            .acquire(format!("held/{it}"))
+            .keep_alive()
+            .await
+            .unwrap()
+    };
+    let leases = join_all((0..LEASES).map(hold)).await;
+
+    let cause = tokio::task::spawn_blocking(move || {
+        std::thread::sleep(ms(2_000));
+        if let Some(((replica, port), _)) = &standby {
+            redis::cmd("REPLICAOF")
+                .arg(("NO", "ONE"))
+                .exec(&mut replica.client())
+                .unwrap();
+            target.set(format!("127.0.0.1:{port}"));
+        } else if let Event::Crash(count) = event {
+            servers[..count].iter_mut().for_each(RedisServer::kill);
+            std::thread::sleep(ms(2_000));
+            servers[..count].iter_mut().for_each(RedisServer::spawn);
+        } else {
+            servers[0].freeze();
+            std::thread::sleep(ms(20_000));
+            servers[0].thaw();
+        }
+        (servers, standby)
+    });
+    let probes = (0..PROBED_KEYS).map(|it| pause_of(&routers[it % 3], format!("probe/{it}")));
+    let pauses = join_all(probes).await;
+    let lost = leases.iter().filter(|it| it.remaining().is_zero()).count();
+    drop(cause.await.unwrap());
+    let affected = pauses.iter().filter(|it| !it.is_zero()).count();
+    let longest = pauses.iter().max().unwrap();
+    format!("{longest:.1?}, {affected} of {PROBED_KEYS} keys, {lost} of {LEASES} leases")
+}
+
+#[test]
+#[ignore = "a measurement that takes two minutes"]
+fn ordinary_events() {
+    let mut cases = vec![(3, 1, Event::Crash(3)), (5, 3, Event::Crash(5))];
+    for (nodes, replicas) in [(1, 1), (3, 1), (5, 3)] {
+        cases.extend(
+            [Event::Crash(1), Event::Freeze, Event::Failover].map(|it| (nodes, replicas, it)),
+        );
+    }
+    std::thread::scope(|scope| {
+        for &(nodes, replicas, event) in &cases {
+            for (name, settings) in SETTINGS {
+                scope.spawn(move || {
+                    let result = measure(nodes, replicas, event, settings);
+                    println!("{replicas} of {nodes} nodes, {event:?}, {name}: {result}");
+                });
+            }
+        }
+    });
+}
