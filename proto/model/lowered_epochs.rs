@@ -103,11 +103,7 @@ pub(crate) const RESTARTED_AFTER_RAISE: Scenario = Scenario {
 /// paused router and in a snapshot. It has the same servers and times, so exclusion holds even without T11.
 pub(crate) const OLD_VIEW_RETURNS: Scenario = Scenario {
     name: "an old view with the same servers and times",
-    starters: &[1, 1],
-    sources: &[
-        Source::EarlierSameCluster,
-        Source::File(EARLIER_SNAPSHOT.plan()),
-    ],
+    sources: &[Source::EarlierSameCluster],
     claims: &[Claim::Exclusion],
     coverage: &[Seen::Granted, Seen::Again, Seen::Moved],
     ..EARLIER_SNAPSHOT
@@ -150,6 +146,13 @@ impl Explored {
     }
 }
 
+/// A new process finds that view in the snapshot.
+const OLD_VIEW_FOUND: Scenario = Scenario {
+    name: "a new process finds an old view",
+    sources: &[Source::File(EARLIER_SNAPSHOT.plan())],
+    ..OLD_VIEW_RETURNS
+};
+
 /// The operating rules suffice without T11.
 const OLD_VIEW_IGNORED: Scenario = Scenario {
     mutant: Some(Mutant::ForeignViewIgnored),
@@ -159,6 +162,7 @@ const OLD_VIEW_IGNORED: Scenario = Scenario {
 each_holds! {
     an_old_view_of_the_same_cluster_needs_no_safeguard: OLD_VIEW_IGNORED,
     an_old_view_of_the_same_cluster_breaks_no_claim: OLD_VIEW_RETURNS,
+    an_old_view_that_a_new_process_finds_breaks_no_claim: OLD_VIEW_FOUND,
     a_former_primarys_snapshot_breaks_no_claim: SNAPSHOT_ON_FORMER_PRIMARY,
     resumed_routers_without_a_wait_break_no_claim: RESUMED_WITHOUT_WAIT,
     voters_that_restart_after_a_raise_break_no_claim: RESTARTED_AFTER_RAISE,

@@ -72,6 +72,13 @@ pub(crate) const SEALED_RIVALS: Scenario = Scenario {
     ..SEALED
 };
 
+/// The same with one restart and one client, which can be searched to its end.
+const SEALED_RIVALS_ONCE: Scenario = Scenario {
+    losses: 1,
+    attempts: [1, 0],
+    ..SEALED_RIVALS
+};
+
 /// One of three replicas.
 pub(crate) const SEALED_OF_THREE: Scenario = Scenario {
     name: "replica sealed",
@@ -206,7 +213,7 @@ each_holds! {
     #[ignore = "long: scripts/model.sh"]
     a_sealed_replica_breaks_no_claim: SEALED_OF_THREE,
     #[ignore = "minutes: scripts/model.sh"]
-    a_sealed_owner_that_two_readmit_breaks_no_claim: SEALED_RIVALS,
+    a_sealed_owner_that_two_readmit_breaks_no_claim: SEALED_RIVALS_ONCE,
     an_owner_that_is_sealed_in_a_change_breaks_no_claim: SEALED_IN_CHANGE,
     #[ignore = "long: scripts/model.sh"]
     a_stepped_clock_of_a_sealed_owner_breaks_no_claim: STEPPED,

@@ -336,23 +336,20 @@ impl Node for RedisNode {
             let (mut options, attempt) = (self.options.clone(), self.query_attempt());
             // C9: the promise is about another server.
             options.durable = false;
-            match attempt
-                .limit(handshake::connect(&self.address, &options, &attempt))
-                .await
-            {
-                // The router may have reconnected in the meantime.
-                Some(Ok(other))
-                    if self.pipeline.member_check.lock().incarnation()
-                        == Some(Arc::clone(&own)) =>
-                {
-                    if other.status.incarnation == own {
-                        Reached::Same
-                    } else {
-                        Reached::Other(other.status)
-                    }
+            // A name with two addresses may lead to each of them in turn.
+            for _ in 0..2 {
+                let connected = attempt
+                    .limit(handshake::connect(&self.address, &options, &attempt))
+                    .await;
+                let has_reconnected =
+                    self.pipeline.member_check.lock().incarnation().as_ref() != Some(&own);
+                match connected {
+                    Some(Ok(other)) if other.status.incarnation == own => {}
+                    Some(Ok(other)) if !has_reconnected => return Reached::Other(other.status),
+                    _ => return Reached::Nothing,
                 }
-                _ => Reached::Nothing,
             }
+            Reached::Same
         })
     }
 

@@ -507,3 +507,11 @@ fn the_replacement_that_status_prints_for_a_dead_node_works() {
         succeed(&testbed, &format!("ringlock exec k{key} -- true"));
     }
 }
+
+#[test]
+fn status_says_to_start_the_only_server() {
+    let mut testbed = Testbed::short(1, 1, 1);
+    testbed.servers[0].kill();
+    let run = testbed.run(&["status"]);
+    assert!(run.stdout.contains("next: start a,"), "{run:?}");
+}

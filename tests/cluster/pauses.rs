@@ -97,11 +97,14 @@ async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) ->
     });
     let probes = (0..PROBED_KEYS).map(|it| pause_of(&routers[it % 3], format!("probe/{it}")));
     let pauses = join_all(probes).await;
-    let lost = leases.iter().filter(|it| it.remaining().is_zero()).count();
+    let losses: Vec<_> = leases.iter().filter_map(|it| it.loss()).collect();
+    let (lost, reason) = (losses.len(), losses.first());
     drop(cause.await.unwrap());
     let affected = pauses.iter().filter(|it| !it.is_zero()).count();
     let longest = pauses.iter().max().unwrap();
-    format!("{longest:.1?}, {affected} of {PROBED_KEYS} keys, {lost} of {LEASES} leases")
+    format!(
+        "{longest:.1?}, {affected} of {PROBED_KEYS} keys, {lost} of {LEASES} leases ({reason:?})"
+    )
 }
 
 #[test]

@@ -105,11 +105,8 @@ pub(crate) async fn connect_for(
                 .await
             {
                 // A failover may be in progress. Each connect has retried for `connect_timeout`, so
-                // this loop needs no pause. Servers that are down are awaited only on request.
-                Err(error)
-                    if error.is_transient()
-                        && (wait.is_some() || !matches!(error, Error::Unreachable { .. }))
-                        && began.elapsed() < retry_for => {}
+                // this loop needs no pause.
+                Err(error) if error.is_transient() && began.elapsed() < retry_for => {}
                 connected => return connected,
             }
         }
@@ -141,6 +138,8 @@ pub(crate) async fn connect_for(
         Error::Uninitialised { .. } => {
             Failure::new(Exit::Failed, error.to_string()).next(INIT_ADVICE)
         }
+        error if may_be_failing_over(&error) => Failure::from(error)
+            .next("during a failover, keep the url, and try again or raise --wait"),
         error => error.into(),
     })
 }

@@ -31,8 +31,7 @@ pub(crate) struct Advice {
     pub(crate) if_lost: Vec<String>,
     /// The edits to make in every configuration file before running `if_lost`.
     if_lost_edits: Vec<String>,
-    /// The `plan` command that replaces the unreachable nodes.
-    #[serde(skip)]
+    /// The `plan` command that replaces the unreachable nodes. It may have placeholders.
     replacement: Option<String>,
     /// The unreachable nodes.
     #[serde(skip)]
@@ -109,7 +108,7 @@ impl Advice {
             ));
         }
         if lines.is_empty() && !self.lost.is_empty() {
-            lines.push("next: `ringlock doctor` shows why the nodes cannot be reached".into());
+            lines.push(format!("next: start {}, with or without data, or an empty server at the same address; if it is running, see `ringlock doctor`", self.lost.join(", ")));
         }
         lines
     }
@@ -348,7 +347,13 @@ fn replacement(snapshot: &ClusterSnapshot<'_>, view: &View, lost: &[String]) -> 
             .iter()
             .find(|it| it.name == *name && snapshot.address_in_view(it).is_some());
         let url = successor.map_or("NEW_URL".into(), |it| it.node.server.address());
-        let [old, new, url] = [name, &format!("{name}-new"), &url].map(|it| shell_quote(it));
+        // A name with a port is the address of the lost server.
+        let new = if name.contains(':') {
+            "NEW_HOST:PORT".into()
+        } else {
+            format!("{name}-new")
+        };
+        let [old, new, url] = [name, &new, &url].map(|it| shell_quote(it));
         format!("replace {old} --by {new} --url {url}")
     };
     let changes: Vec<_> = lost.iter().map(change).collect();

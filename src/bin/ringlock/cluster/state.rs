@@ -143,7 +143,7 @@ impl ClusterSnapshot<'_> {
                                 "; it is not in this view, but may be in a later one".into()
                             }
                             None if is_outside => {
-                                "; it is not in this view, but may serve another cluster: remove it from the configuration only if you know that it has left".into()
+                                "; it is not in this view, so remove it from the configuration if it has left; otherwise it may serve another cluster".into()
                             }
                             None => String::new(),
                         };
@@ -285,7 +285,7 @@ fn non_member(
         NodeState::Serving(view) => format!(
             "it is not a member of the cluster, and serves view {view}: once no configuration lists it, empty it before any other use ({HOW_TO_EMPTY}); if a force has abandoned it, stop it now, or a key can have two holders"
         ),
-        _ => "it is not a member of the cluster: if it has left, remove it from the configuration; if it is new, add it with `ringlock plan add`; otherwise follow \"Two clusters\" in the guide's chapter on changing the nodes".into(),
+        _ => "it is not a member of the cluster: if it is new, it joins when you apply its `ringlock plan add`; if it has left, remove it from the configuration; otherwise follow \"Two clusters\" in the guide's chapter on changing the nodes".into(),
     }
 }
 

@@ -228,7 +228,7 @@ fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<Init
         differences.join("; ")
     );
     Err(Failure::new(Exit::Failed, message)
-        .next("change the cluster's settings with `ringlock plan`, or correct the configuration"))
+        .next("change the cluster with `ringlock plan` and `ringlock apply`, or correct the configuration"))
 }
 
 fn check_key_prefix(config: &Config, view: &View) -> Result<(), Failure> {

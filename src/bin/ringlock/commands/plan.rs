@@ -169,7 +169,7 @@ pub(crate) async fn run(
         if !findings.checks.is_empty() {
             text += &format!("{findings}\n");
         }
-        text + &order::numbered(&order, &apply)
+        text + &order::numbered(&order, &apply, source.is_file())
     };
     if options.is_redirected {
         output.note(&described(&plan));

@@ -408,7 +408,7 @@ pub(crate) fn without_view(knowledge: &ViewState) -> String {
             silent.join(", ")
         ),
         ViewState::Served | ViewState::None => {
-            "no key can be locked yet, because no node is serving: the cluster is new, or its servers restarted or lost their data; a router without init = \"never\" bootstraps it, unless `ringlock doctor` reports a problem"
+            "no key can be locked yet, because no node is serving: the cluster is new, or its servers restarted, lost their data or are failing over; a router without init = \"never\" bootstraps it, unless `ringlock doctor` reports a problem"
                 .into()
         }
     }

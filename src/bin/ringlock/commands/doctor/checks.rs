@@ -95,8 +95,10 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
         .as_ref()
         .and_then(|it| it.topology().key_prefix());
     let has_key_prefix = prefix.is_some_and(|prefix| !prefix.is_empty());
-    for server_report in &mut snapshot.server_reports {
-        if !is_reached(server_report, report) {
+    for index in 0..snapshot.server_reports.len() {
+        let is_member = snapshot.is_member(&snapshot.server_reports[index].name);
+        let server_report = &mut snapshot.server_reports[index];
+        if !is_reached(server_report, is_member, report) {
             continue;
         }
         let name = &*server_report.name;
@@ -173,7 +175,7 @@ async fn waiting(name: &str, server: &Server, report: &mut Report) {
     }
 }
 
-fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
+fn is_reached(server_report: &ServerReport<'_>, is_member: bool, report: &mut Report) -> bool {
     let name = Some(&*server_report.name);
     let address = server_report.node.server.address();
     let Err(error) = &server_report.seen else {
@@ -197,7 +199,11 @@ fn is_reached(server_report: &ServerReport<'_>, report: &mut Report) -> bool {
             report.fail("reachable", name, error.to_string(), remedy);
         }
         _ => {
-            let remedy = "start the server, or correct the node's url; `ringlock status` shows how to replace it";
+            let remedy = if is_member {
+                "start the server, or correct the node's url; `ringlock status` shows the next steps"
+            } else {
+                "if the node has left the cluster, remove it from the configuration, and never start it with its data; otherwise start it"
+            };
             report.fail("reachable", name, error.to_string(), remedy);
         }
     }
@@ -357,7 +363,7 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
     // a warning.
     let fences = snapshot.epoch_ahead_until().map_or_else(
         || "fencing tokens would keep increasing after a total data loss".into(),
-        |until| format!("after a total data loss before {until}, run `ringlock raise-fences`"),
+        |until| format!("after a total data loss before {until}, run `ringlock raise-fences` if tokens have fallen"),
     );
     report.ok("fences", None, fences);
     let config = snapshot.with_cluster_names(config);
@@ -373,7 +379,7 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
         } else if key_prefix::conflict(&config, view.topology()).is_some() {
             Config::KEY_PREFIX_REMEDY
         } else {
-            "give all routers the same configuration, or change the cluster's settings with `ringlock plan`"
+            "give all routers the same configuration, or change the cluster with `ringlock plan` and `ringlock apply`"
         };
         report.fail("topology", None, difference, remedy);
     }

@@ -46,7 +46,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
                 "view",
                 name,
                 reason,
-                "remove it from the configuration only if you know that it has left the cluster",
+                "if it is about to join, apply its plan; if it has left, remove it from the configuration",
             ),
             // Another check has reported it.
             State::Refusing | State::Unreachable | State::Denied | State::Unsuitable => {}

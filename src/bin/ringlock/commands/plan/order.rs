@@ -24,7 +24,7 @@ pub(super) fn preparations(order: &ChangeOrder) -> impl Iterator<Item = String> 
 }
 
 /// Returns the steps as lines. `apply` is the command that applies the plan.
-pub(super) fn numbered(order: &ChangeOrder, apply: &str) -> String {
+pub(super) fn numbered(order: &ChangeOrder, apply: &str, is_file: bool) -> String {
     let steps = preparations(order)
         .chain([format!("run {apply}")])
         .chain(in_files(&order.after))
@@ -32,6 +32,12 @@ pub(super) fn numbered(order: &ChangeOrder, apply: &str) -> String {
     let lines = (1..).zip(steps);
     let lines = lines.map(|(number, step)| format!("  {number}. {step}\n"));
     let mut text = format!("safe order\n{}", lines.collect::<String>());
+    if !order.before.is_empty() {
+        text += "note: until the last edit, status, doctor and init can fail because the configuration differs from the cluster\n";
+    }
+    if !is_file && order.has_new_urls {
+        text += "note: with URLs instead of a file, add and remove the nodes' URLs in every list at the same steps\n";
+    }
     if order.has_new_urls {
         text += &format!("note: {CREDENTIALS_NOTE}\n");
     }
