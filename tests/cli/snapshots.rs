@@ -495,6 +495,12 @@ fn the_replacement_that_status_prints_for_a_dead_node_works() {
     let mut testbed = Testbed::short(4, 3, 1);
     testbed.servers[2].kill();
     let (human, _) = testbed.both(&["status"], 4);
+    let file = testbed.file().display().to_string();
+    let status = testbed.run(&["--config", &file, "status", "--json"]).json();
+    assert!(
+        status["replacement"].as_str().unwrap().contains(&file),
+        "{status}"
+    );
     let printed = human
         .split('`')
         .find_map(|it| it.strip_prefix("ringlock plan "))

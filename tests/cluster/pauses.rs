@@ -16,7 +16,7 @@ const SETTINGS: [(&str, &str); 2] = [
     ),
 ];
 const LEASES: usize = 12;
-const PROBED_KEYS: usize = 60;
+const PROBED_KEYS: usize = 30;
 const DURATION: Duration = Duration::from_secs(65);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -108,7 +108,7 @@ async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) ->
 }
 
 #[test]
-#[ignore = "a measurement that takes two minutes"]
+#[ignore = "a measurement that takes three minutes on an idle machine"]
 fn ordinary_events() {
     let mut cases = vec![(3, 1, Event::Crash(3)), (5, 3, Event::Crash(5))];
     for (nodes, replicas) in [(1, 1), (3, 1), (5, 3)] {
@@ -116,14 +116,14 @@ fn ordinary_events() {
             [Event::Crash(1), Event::Freeze, Event::Failover].map(|it| (nodes, replicas, it)),
         );
     }
-    std::thread::scope(|scope| {
-        for &(nodes, replicas, event) in &cases {
-            for (name, settings) in SETTINGS {
+    for (name, settings) in SETTINGS {
+        std::thread::scope(|scope| {
+            for &(nodes, replicas, event) in &cases {
                 scope.spawn(move || {
                     let result = measure(nodes, replicas, event, settings);
                     println!("{replicas} of {nodes} nodes, {event:?}, {name}: {result}");
                 });
             }
-        }
-    });
+        });
+    }
 }

@@ -32,7 +32,7 @@ pub(crate) struct Advice {
     /// The edits to make in every configuration file before running `if_lost`.
     if_lost_edits: Vec<String>,
     /// The `plan` command that replaces the unreachable nodes. It may have placeholders.
-    replacement: Option<String>,
+    pub(crate) replacement: Option<String>,
     /// The unreachable nodes.
     #[serde(skip)]
     lost: Vec<String>,

@@ -185,7 +185,12 @@ pub(crate) async fn run(
         advice.lines(),
     ]
     .concat();
-    for command in advice.next.iter_mut().chain(&mut advice.if_lost) {
+    for command in advice
+        .next
+        .iter_mut()
+        .chain(&mut advice.if_lost)
+        .chain(&mut advice.replacement)
+    {
         *command = source.qualify(command);
     }
     let permits = permits::in_use(&mut snapshot).await;

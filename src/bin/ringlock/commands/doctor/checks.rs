@@ -200,7 +200,7 @@ fn is_reached(server_report: &ServerReport<'_>, is_member: bool, report: &mut Re
         }
         _ => {
             let remedy = if is_member {
-                "start the server, or correct the node's url; `ringlock status` shows the next steps"
+                "start the server, or correct the url if it is mistyped; `ringlock status` shows the next steps"
             } else {
                 "if the node has left the cluster, remove it from the configuration, and never start it with its data; otherwise start it"
             };

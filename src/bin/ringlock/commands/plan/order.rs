@@ -36,7 +36,7 @@ pub(super) fn numbered(order: &ChangeOrder, apply: &str, is_file: bool) -> Strin
         text += "note: until the last edit, status, doctor and init can fail because the configuration differs from the cluster\n";
     }
     if !is_file && order.has_new_urls {
-        text += "note: with URLs instead of a file, add and remove the nodes' URLs in every list at the same steps\n";
+        text += "note: with URLs instead of a file, add and remove the nodes' URLs in every list at the same steps, and skip any anchor\n";
     }
     if order.has_new_urls {
         text += &format!("note: {CREDENTIALS_NOTE}\n");
