@@ -138,8 +138,9 @@ pub(crate) async fn connect_for(
         Error::Uninitialised { .. } => {
             Failure::new(Exit::Failed, error.to_string()).next(INIT_ADVICE)
         }
-        error if may_be_failing_over(&error) => Failure::from(error)
-            .next("during a failover, keep the url, and try again or raise --wait"),
+        Error::Unreachable { .. } => Failure::from(error).next("check each node with `ringlock doctor`; to outlast a failover, raise --wait"),
+error if may_be_failing_over(&error) => Failure::from(error)
+            .next("if a failover is under way, the url will lead to the primary again: retry, or raise --wait"),
         error => error.into(),
     })
 }
