@@ -11,6 +11,7 @@ use ringlock_proto::membership::decision::{
 };
 use ringlock_proto::membership::quarantine_record::QuarantineRecord;
 use ringlock_proto::membership::view::View;
+use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{
     NodeError, NodeErrorKind, NodeState, NodeStatus, Reply, Request,
 };
@@ -246,6 +247,18 @@ impl Explored {
         let (scenario, known) = (&self.scenario, &process.known);
         if scenario.hidden_from_starters.contains(&home) || !process.reachable.contains(&home) {
             return observation(name(home), Err(NodeErrorKind::Timeout), None);
+        }
+        let is_configured = known
+            .configured
+            .nodes
+            .iter()
+            .any(|it| it.name == name(home));
+        if scenario.is(Mutant::JoiningNodesIgnored) && !is_configured {
+            return observation(
+                name(home),
+                Ok(faults::status(&LockTable::new("unasked"))),
+                None,
+            );
         }
         let mut status = faults::status(&world.nodes[home]);
         if scenario.is(Mutant::RemainingNodesUncounted)
