@@ -10,6 +10,7 @@ pub(crate) const MAX_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns how long a node may take to answer a membership request. That needs up to two round trips,
 /// and a connect about ten.
+#[cfg(feature = "redis")]
 pub(crate) fn step_timeout(connect_timeout: Duration) -> Duration {
     (connect_timeout / 5).clamp(MIN_STEP_TIMEOUT, MAX_STEP_TIMEOUT)
 }

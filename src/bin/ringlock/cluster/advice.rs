@@ -32,7 +32,7 @@ pub(crate) struct Advice {
     /// The edits to make in every configuration file before running `if_lost`.
     if_lost_edits: Vec<String>,
     /// The `plan` command that replaces the unreachable nodes. It may have placeholders.
-    pub(crate) replacement: Option<String>,
+    replacement: Option<String>,
     /// The unreachable nodes.
     #[serde(skip)]
     lost: Vec<String>,
@@ -60,6 +60,13 @@ impl Advice {
     fn run(&mut self, command: impl Into<String>, effect: &'static str) {
         self.next.push(command.into());
         self.effects.push(effect);
+    }
+
+    pub(crate) fn commands_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.next
+            .iter_mut()
+            .chain(&mut self.if_lost)
+            .chain(&mut self.replacement)
     }
 
     /// Returns one line per step.

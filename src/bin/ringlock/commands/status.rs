@@ -185,12 +185,7 @@ pub(crate) async fn run(
         advice.lines(),
     ]
     .concat();
-    for command in advice
-        .next
-        .iter_mut()
-        .chain(&mut advice.if_lost)
-        .chain(&mut advice.replacement)
-    {
+    for command in advice.commands_mut() {
         *command = source.qualify(command);
     }
     let permits = permits::in_use(&mut snapshot).await;

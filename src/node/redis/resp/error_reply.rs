@@ -246,10 +246,10 @@ impl<'a> ErrorReply<'a> {
 
     /// The error reply as an error of the node.
     pub(crate) fn explain(&self) -> NodeError {
+        const KEY_ADVICE: &str = "the server's ACL denies the user a key that ringlock needs: allow it, or start both key_prefix and namespace with a prefix that the user may access";
         match self.rule() {
-            Some(_) if self.is_key_denial() => self.with(Denied,
-"the server's ACL denies the user a key that ringlock needs: allow it, or start both key_prefix and namespace with a prefix that the user may access"),
-Some(rule) => self.with(rule.kind, rule.advice),
+            Some(_) if self.is_key_denial() => self.with(Denied, KEY_ADVICE),
+            Some(rule) => self.with(rule.kind, rule.advice),
             None => self.with(NodeErrorKind::Protocol, "the server refuses a command"),
         }
     }
