@@ -92,6 +92,7 @@ mod scenarios;
 mod sealed;
 mod sealers;
 mod shared;
+mod shared_checks;
 mod shared_probes;
 mod shared_servers;
 mod sharing;

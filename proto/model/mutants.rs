@@ -411,3 +411,13 @@ mod address_checks {
         with_a_failed_check_leaving: FailureLeaves in DEFAULTS,
     }
 }
+
+/// Mutants of identity checks that clients share.
+mod shared_checks {
+    use crate::shared_checks::{Mutant, SHARED_CHECK, is_caught};
+
+    each_is_caught! { Mutant;
+        with_the_age_of_a_shared_check_ignored: AgeIgnored in SHARED_CHECK,
+        with_a_shared_check_after_a_push: DoubtRemoved in SHARED_CHECK,
+    }
+}

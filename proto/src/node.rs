@@ -3,4 +3,5 @@
 pub mod evictions;
 pub mod lock_table;
 pub mod message;
+pub mod verification;
 pub mod wait_queue;
