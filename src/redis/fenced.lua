@@ -1,19 +1,22 @@
 -- Runs commands unless a higher fence is stored. An error reply means that no command has run.
 --
 -- KEYS: the fence key; then the commands' keys, unless the user's ACL keeps them from being declared.
--- ARGV: 1 the fence; 2 the fence key's TTL in seconds, or 0; 3 "multi" for a transaction;
---       4 a second fence key, or ""; 5 a key in the same hash slot that does not exist;
---       6 what a migration of the slot refuses: "all", "missing" keys, or "" for nothing;
---       7 "foreign" if an undeclared key hashes to another slot; 8 the number of those keys, and the keys;
---       then for each command its class, the number of its parts, and the parts.
+-- ARGV: 1 the fence; 2 the fence key's TTL in seconds, or 0; 3 a key in the same hash slot that does not
+--       exist; 4 what a migration of the slot refuses: "all", "missing" keys, or "" for nothing;
+--       5 the class of each command; 6 "multi" for a transaction, "pipeline", or "" for a pipeline that
+--       leaves out 7 to 9; 7 a second fence key, or ""; 8 "foreign" if an undeclared key hashes to
+--       another slot; 9 the number of those keys, and the keys;
+--       then for each command the number of its parts, and the parts.
 -- A class is "r" (read), "w" (write), "m" (write that needs memory), "7" (write that is valid from
 -- Redis 7.0 on), or "?" (ask the server).
 -- Replies with the commands' replies, then the numbers of those that are errors, then an empty map,
 -- which shows the client's protocol. The errors are sent as text: some clients would take a nested
 -- error for a refusal of the script, and send it again.
 --
--- Every function below is created anew in each call, so those for rare cases are in their branches.
+-- Every function below is created anew in each call, at half the cost of a command, so those for rare
+-- cases are in their branches.
 
+local ARGV, redis_pcall = ARGV, redis.pcall
 local is_redis_6 = not redis.acl_check_cmd
 
 -- A call without arguments only loads the script and checks the user's rights. It replies 0 if the
@@ -23,11 +26,7 @@ if not ARGV[1] then return (is_redis_6 or redis.acl_check_cmd('MULTI')) and 1 or
 -- Otherwise Redis 6.2 may be configured to refuse a write after TTL.
 if is_redis_6 then redis.replicate_commands() end
 
-local fence, is_transaction, scratch_key = ARGV[1], ARGV[3] == 'multi', ARGV[5]
-
-local function error_of(reply)
-  return type(reply) == 'table' and reply.err
-end
+local fence, scratch_key, refused_in_migration, form = ARGV[1], ARGV[3], ARGV[4], ARGV[6]
 
 -- Returns the error that the command `name` has outside a script, given the text that it has inside.
 local function native_error(text, name)
@@ -43,234 +42,261 @@ local function native_error(text, name)
   return { err = text:gsub('^ERR The user executing the script', 'NOPERM this user') }
 end
 
-local function call(name, ...)
-  local reply = redis.pcall(name, ...)
-  if type(reply) == 'table' and reply.err then return native_error(reply.err, name) end
-  return reply
+-- The usual call is a pipeline with one fence key and no undeclared keys. Its slot is not migrating,
+-- and neither the stored fence nor its TTL is higher. Any other call, or an error, changes nothing here.
+local is_ready = false
+if form == '' and not is_redis_6 and ARGV[2] ~= '0' then
+  local key = KEYS[1]
+  local found = refused_in_migration == '' and 1 or redis_pcall('EXISTS', key, scratch_key)
+  local highest = found == 1 and redis_pcall('GET', key)
+  if not highest then
+    is_ready = found == 0 or found == 1
+  elseif not highest.err and #highest == #fence and highest <= fence then
+    local left = redis_pcall('TTL', key)
+    is_ready = type(left) == 'number' and left >= 0 and left <= ARGV[2] + 0
+  end
+  is_ready = is_ready and not redis_pcall('SET', key, fence, 'EX', ARGV[2]).err
 end
 
-local function has_code(reply, code)
-  return type(reply) == 'table' and reply.err and reply.err:sub(1, #code) == code
-end
-
--- A Valkey replica runs the script for a READONLY connection, and refuses the fence key with ERR.
--- Returns the error that makes a cluster client look for the primary in that case.
-local function redirect(reply)
-  if not reply.err:find('non local key', 1, true) then return reply end
-  return { err = 'READONLY a fenced write needs the primary of its slot' }
-end
-
-local second_key, checks_end, cluster_error = nil, 8 + ARGV[8], nil
-if ARGV[4] ~= '' or ARGV[6] ~= '' or checks_end > 8 then
-  -- Returns true if Redis Cluster would refuse a command on the key: it is in another hash slot, or
-  -- the slot is migrating and the key is not here. The second result is an error if the user may
-  -- not ask. After a command with keys of two slots, Valkey 9.1 fails every later script, so there
-  -- a key that `may_be_foreign` is tried alone, and passes if its slot is on this server.
-  local function cluster_refuses(key, may_be_foreign)
-    local is_alone = may_be_foreign and rawget(_G, 'server')
-    local reply = call('EXISTS', is_alone and key or KEYS[1], key)
-    if has_code(reply, 'NOPERM') then reply = call('GET', key) end
-    return has_code(reply, 'ERR'), has_code(reply, 'NOPERM') and reply
+-- The nils reserve room. The commands follow ARGV[checks_end].
+local replies, checks_end, store_fence = { nil, nil, nil, nil }, 6, nil
+if not is_ready then
+  local function error_of(reply)
+    return type(reply) == 'table' and reply.err
   end
 
-  -- Returns true in a cluster, and false outside one or if the user may not ask. Valkey answers
-  -- KEYSLOT outside a cluster too, so there that answer counts only `if_in_doubt`.
-  local function is_cluster(if_in_doubt)
-    local reply = call('ASKING')
-    if has_code(reply, 'NOPERM') then reply = call('CLUSTER', 'MYID') end
-    if not has_code(reply, 'NOPERM') then return not error_of(reply) end
-    return type(call('CLUSTER', 'KEYSLOT', KEYS[1])) == 'number' and (if_in_doubt or not rawget(_G, 'server'))
+  local function call(name, ...)
+    local reply = redis.pcall(name, ...)
+    if type(reply) == 'table' and reply.err then return native_error(reply.err, name) end
+    return reply
   end
 
-  -- Returns the error that refuses the call because of its keys, if any.
-  local function check_keys()
-    local migrating = { err = 'TRYAGAIN the hash slot of this fenced write is migrating' }
-    local cross_slot = { err = "CROSSSLOT Keys in request don't hash to the same slot" }
-    local has_foreign_key = ARGV[7] ~= ''
-    -- An undeclared key may have yet to be imported, and would look absent. Only a command with
-    -- two keys fails on the importing server.
-    local reply = checks_end > 8 and call('EXISTS', KEYS[1], scratch_key)
-    if error_of(reply) then return has_code(reply, 'NOPERM') and reply or migrating end
-    if has_foreign_key and is_cluster(true) then return cross_slot end
-    for at = 9, checks_end do
-      reply = is_redis_6 and is_transaction and call('EXISTS', ARGV[at])
-      if has_code(reply, 'NOPERM') then return { err = 'EXECABORT ' .. reply.err } end
-      if cluster_refuses(ARGV[at], has_foreign_key) then return cross_slot end
-    end
-    if ARGV[6] == '' then return end
-    local is_migrating, denial = cluster_refuses(scratch_key)
-    if denial and ARGV[6] == 'all' and is_cluster(true) then
-      return denial
-    end
-    -- A key that the server found before the script may have expired since.
-    for at = 1, (is_migrating or denial) and #KEYS or 0 do
-      if is_migrating and ARGV[6] == 'all' or cluster_refuses(KEYS[at]) then return migrating end
-    end
+  local function has_code(reply, code)
+    return type(reply) == 'table' and reply.err and reply.err:sub(1, #code) == code
   end
 
-  if ARGV[4] ~= '' and not is_cluster() and not cluster_refuses(ARGV[4], true) then
-    second_key = ARGV[4]
-  end
-  cluster_error = check_keys()
-end
-
--- The fence keys, each followed by its new TTL as text, or by a number of seconds that it keeps.
-local fence_keys = { KEYS[1], ARGV[2], second_key, second_key and ARGV[2] }
-for at = 1, second_key and 3 or 1, 2 do
-  local highest = call('GET', fence_keys[at])
-  if highest then
-    if highest.err then return redirect(highest) end
-    -- Fences exceed 2^53, so they are compared as text.
-    if #highest > #fence or #highest == #fence and highest > fence then
-      return { err = 'STALEFENCE ' .. fence .. ' is older than ' .. highest }
-    end
-    -- Another writer may rely on a longer TTL, so it is never shortened.
-    local left = ARGV[2] ~= '0' and call('TTL', fence_keys[at])
-    if left == -1 then
-      fence_keys[at + 1] = '0'
-    elseif type(left) == 'number' and left > tonumber(ARGV[2]) then
-      fence_keys[at + 1] = left
-    end
-  end
-end
-if cluster_error then return cluster_error end
-
--- Returns an error if the fence could not be stored. The first time, the keys still have their TTLs.
-local function store_fence(is_first_time)
-  for at = 1, #fence_keys, 2 do
-    local key, ttl = fence_keys[at], fence_keys[at + 1]
-    local reply = ttl == '0' and call('SET', key, fence)
-      or is_first_time and type(ttl) == 'number' and call('SET', key, fence, 'KEEPTTL')
-      or call('SET', key, fence, 'EX', ttl)
-    if reply.err then return reply end
-  end
-end
-
-local refusal = store_fence(true)
-local out_of_memory = refusal and has_code(refusal, 'OOM') and refusal
-if refusal and not out_of_memory then return redirect(refusal) end
-
--- Commands that the server would refuse before running them. A script that has written may exceed
--- maxmemory, so that limit is applied here too.
-local replies = {}
-if is_transaction or out_of_memory then
-  local WRONG_ARITY, UNKNOWN = 'ERR Wrong number of args calling', 'ERR Unknown command called from'
-
-  -- Returns the class of the command in ARGV[first] to ARGV[last], or the error that refuses it.
-  local function look_up(first, last)
-    local name = ARGV[first]
-    local reply = call('COMMAND', 'INFO', name)
-    if error_of(reply) then
-      return { err = reply.err .. ' (a fenced call needs +command to check ' .. name .. ')' }
-    end
-    local info = reply[1]
-    if info and info[10] and info[10][1] and last > first then
-      name = name .. '|' .. ARGV[first + 1]
-      info = call('COMMAND', 'INFO', name)[1]
-    end
-    if not info or ARGV[first]:find('|', 1, true) then return native_error(UNKNOWN, name) end
-    local arity, parts = info[2], last - first + 1
-    if arity > 0 and parts ~= arity or parts < -arity then return native_error(WRONG_ARITY, name) end
-    local class = '?'
-    for _, flag in ipairs(info[3]) do
-      if flag.ok == 'noscript' then return { err = 'ERR ' .. name .. ' cannot run in a script' } end
-      if flag.ok == 'denyoom' then class = 'm' end
-    end
-    return class
+  -- A Valkey replica runs the script for a READONLY connection, and refuses the fence key with ERR.
+  -- Returns the error that makes a cluster client look for the primary in that case.
+  local function redirect(reply)
+    if not reply.err:find('non local key', 1, true) then return reply end
+    return { err = 'READONLY a fenced write needs the primary of its slot' }
   end
 
-  -- Redis 6.2 cannot check a user's rights, so a command is tried: a read as it is, and a write with
-  -- the scratch key in place of every argument. Its real keys are declared, or were checked above.
-  local function try(class, first, last)
-    local name = ARGV[first]
-    if class == 'r' then return call(unpack(ARGV, first, last)) end
-    if class == '?' or name:upper() == 'PUBLISH' then return end
-    local arguments = { scratch_key }
-    for index = 2, last - first do arguments[index] = scratch_key end
-    local reply = call(name, unpack(arguments))
-    -- This deletes the key, and needs no further right.
-    call('SET', scratch_key, '', 'XX', 'PXAT', 1)
-    return not has_code(reply, "NOPERM this user can't access") and reply
-  end
+  local is_transaction, other_key = form == 'multi', ''
+  if form ~= '' then other_key, checks_end = ARGV[7], 9 + ARGV[9] end
+  local has_hidden_keys = checks_end > 9
 
-  -- Returns the error with which the server would refuse a command before running it.
-  local function rejection(class, first, last)
-    local name, known_class = ARGV[first], class
-    if class == '7' and is_redis_6 then return native_error(WRONG_ARITY, name) end
-    if class == '?' then class = look_up(first, last) end
-    if error_of(class) then return class end
-    if not is_redis_6 then
-      -- The arity is right by now. Some servers crash here if it is not.
-      local is_known, is_allowed = pcall(redis.acl_check_cmd, unpack(ARGV, first, last))
-      if not is_known then return native_error(UNKNOWN, name) end
-      if not is_allowed then
-        return { err = "NOPERM this user may not run '" .. name:lower() .. "' with these arguments" }
+  local second_key, cluster_error
+  if other_key ~= '' or refused_in_migration ~= '' or has_hidden_keys then
+    -- Returns true if Redis Cluster would refuse a command on the key: it is in another hash slot, or
+    -- the slot is migrating and the key is not here. The second result is an error if the user may
+    -- not ask. After a command with keys of two slots, Valkey 9.1 fails every later script, so there
+    -- a key that `may_be_foreign` is tried alone, and passes if its slot is on this server.
+    local function cluster_refuses(key, may_be_foreign)
+      local is_alone = may_be_foreign and rawget(_G, 'server')
+      local reply = call('EXISTS', is_alone and key or KEYS[1], key)
+      if has_code(reply, 'NOPERM') then reply = call('GET', key) end
+      return has_code(reply, 'ERR'), has_code(reply, 'NOPERM') and reply
+    end
+
+    -- Returns true in a cluster, and false outside one or if the user may not ask. Valkey answers
+    -- KEYSLOT outside a cluster too, so there that answer counts only `if_in_doubt`.
+    local function is_cluster(if_in_doubt)
+      local reply = call('ASKING')
+      if has_code(reply, 'NOPERM') then reply = call('CLUSTER', 'MYID') end
+      if not has_code(reply, 'NOPERM') then return not error_of(reply) end
+      return type(call('CLUSTER', 'KEYSLOT', KEYS[1])) == 'number' and (if_in_doubt or not rawget(_G, 'server'))
+    end
+
+    -- Returns the error that refuses the call because of its keys, if any.
+    local function check_keys()
+      local migrating = { err = 'TRYAGAIN the hash slot of this fenced write is migrating' }
+      local cross_slot = { err = "CROSSSLOT Keys in request don't hash to the same slot" }
+      local has_foreign_key = has_hidden_keys and ARGV[8] ~= ''
+      -- An undeclared key may have yet to be imported, and would look absent. Only a command with
+      -- two keys fails on the importing server.
+      local reply = has_hidden_keys and call('EXISTS', KEYS[1], scratch_key)
+      if error_of(reply) then return has_code(reply, 'NOPERM') and reply or migrating end
+      if has_foreign_key and is_cluster(true) then return cross_slot end
+      for at = 10, checks_end do
+        reply = is_redis_6 and is_transaction and call('EXISTS', ARGV[at])
+        if has_code(reply, 'NOPERM') then return { err = 'EXECABORT ' .. reply.err } end
+        if cluster_refuses(ARGV[at], has_foreign_key) then return cross_slot end
       end
-    elseif is_transaction then
-      local reply = try(known_class, first, last)
-      if has_code(reply, 'NOPERM') or has_code(reply, 'ERR unknown command') then return reply end
+      if refused_in_migration == '' then return end
+      local is_migrating, denial = cluster_refuses(scratch_key)
+      if denial and refused_in_migration == 'all' and is_cluster(true) then
+        return denial
+      end
+      -- A key that the server found before the script may have expired since.
+      for at = 1, (is_migrating or denial) and #KEYS or 0 do
+        if is_migrating and refused_in_migration == 'all' or cluster_refuses(KEYS[at]) then return migrating end
+      end
     end
-    return class == 'm' and out_of_memory
+
+    if other_key ~= '' and not is_cluster() and not cluster_refuses(other_key, true) then
+      second_key = other_key
+    end
+    cluster_error = check_keys()
   end
 
-  local number, last, will_run = 0, checks_end, false
-  while ARGV[last + 1] do
-    local class, first = ARGV[last + 1], last + 3
-    number, last = number + 1, last + 2 + ARGV[last + 2]
-    local rejected = rejection(class, first, last)
-    if rejected and is_transaction then
-      return { err = 'EXECABORT (Index ' .. number - 1 .. ', error: ' .. rejected.err .. ')' }
+  -- The fence keys, each followed by its new TTL as text, or by a number of seconds that it keeps.
+  local fence_keys = { KEYS[1], ARGV[2], second_key, second_key and ARGV[2] }
+  for at = 1, second_key and 3 or 1, 2 do
+    local highest = call('GET', fence_keys[at])
+    if highest then
+      if highest.err then return redirect(highest) end
+      -- Fences exceed 2^53, so they are compared as text.
+      if #highest > #fence or #highest == #fence and highest > fence then
+        return { err = 'STALEFENCE ' .. fence .. ' is older than ' .. highest }
+      end
+      -- Another writer may rely on a longer TTL, so it is never shortened.
+      local left = ARGV[2] ~= '0' and call('TTL', fence_keys[at])
+      if left == -1 then
+        fence_keys[at + 1] = '0'
+      elseif type(left) == 'number' and left > tonumber(ARGV[2]) then
+        fence_keys[at + 1] = left
+      end
     end
-    replies[number], will_run = rejected or nil, will_run or not rejected
   end
-  if out_of_memory and will_run then
-    -- After a write that needs no memory, the server accepts the fence too.
-    call('PERSIST', KEYS[1])
-    refusal = store_fence()
-    if refusal then return refusal end
-  end
-end
+  if cluster_error then return cluster_error end
 
--- Returns false if the reply has an integer that Lua has rounded.
-local function is_exact(reply)
-  if type(reply) == 'number' then return reply > -2 ^ 53 and reply < 2 ^ 53 end
-  if type(reply) == 'table' then
-    for index = 1, #reply do
-      if not is_exact(reply[index]) then return false end
+  -- Returns an error if the fence could not be stored. The first time, the keys still have their TTLs.
+  function store_fence(is_first_time)
+    for at = 1, #fence_keys, 2 do
+      local key, ttl = fence_keys[at], fence_keys[at + 1]
+      local reply = ttl == '0' and call('SET', key, fence)
+        or is_first_time and type(ttl) == 'number' and call('SET', key, fence, 'KEEPTTL')
+        or call('SET', key, fence, 'EX', ttl)
+      if reply.err then return reply end
     end
   end
-  return true
+
+  local refusal = store_fence(true)
+  local out_of_memory = refusal and has_code(refusal, 'OOM') and refusal
+  if refusal and not out_of_memory then return redirect(refusal) end
+
+  -- Commands that the server would refuse before running them. A script that has written may exceed
+  -- maxmemory, so that limit is applied here too.
+  if is_transaction or out_of_memory then
+    local WRONG_ARITY, UNKNOWN = 'ERR Wrong number of args calling', 'ERR Unknown command called from'
+
+    -- Returns the class of the command in ARGV[first] to ARGV[last], or the error that refuses it.
+    local function look_up(first, last)
+      local name = ARGV[first]
+      local reply = call('COMMAND', 'INFO', name)
+      if error_of(reply) then
+        return { err = reply.err .. ' (a fenced call needs +command to check ' .. name .. ')' }
+      end
+      local info = reply[1]
+      if info and info[10] and info[10][1] and last > first then
+        name = name .. '|' .. ARGV[first + 1]
+        info = call('COMMAND', 'INFO', name)[1]
+      end
+      if not info or ARGV[first]:find('|', 1, true) then return native_error(UNKNOWN, name) end
+      local arity, parts = info[2], last - first + 1
+      if arity > 0 and parts ~= arity or parts < -arity then return native_error(WRONG_ARITY, name) end
+      local class = '?'
+      for _, flag in ipairs(info[3]) do
+        if flag.ok == 'noscript' then return { err = 'ERR ' .. name .. ' cannot run in a script' } end
+        if flag.ok == 'denyoom' then class = 'm' end
+      end
+      return class
+    end
+
+    -- Redis 6.2 cannot check a user's rights, so a command is tried: a read as it is, and a write with
+    -- the scratch key in place of every argument. Its real keys are declared, or were checked above.
+    local function try(class, first, last)
+      local name = ARGV[first]
+      if class == 'r' then return call(unpack(ARGV, first, last)) end
+      if class == '?' or name:upper() == 'PUBLISH' then return end
+      local arguments = { scratch_key }
+      for index = 2, last - first do arguments[index] = scratch_key end
+      local reply = call(name, unpack(arguments))
+      -- This deletes the key, and needs no further right.
+      call('SET', scratch_key, '', 'XX', 'PXAT', 1)
+      return not has_code(reply, "NOPERM this user can't access") and reply
+    end
+
+    -- Returns the error with which the server would refuse a command before running it.
+    local function rejection(class, first, last)
+      local name, known_class = ARGV[first], class
+      if class == '7' and is_redis_6 then return native_error(WRONG_ARITY, name) end
+      if class == '?' then class = look_up(first, last) end
+      if error_of(class) then return class end
+      if not is_redis_6 then
+        -- The arity is right by now. Some servers crash here if it is not.
+        local is_known, is_allowed = pcall(redis.acl_check_cmd, unpack(ARGV, first, last))
+        if not is_known then return native_error(UNKNOWN, name) end
+        if not is_allowed then
+          return { err = "NOPERM this user may not run '" .. name:lower() .. "' with these arguments" }
+        end
+      elseif is_transaction then
+        local reply = try(known_class, first, last)
+        if has_code(reply, 'NOPERM') or has_code(reply, 'ERR unknown command') then return reply end
+      end
+      return class == 'm' and out_of_memory
+    end
+
+    local number, last, will_run = 0, checks_end, false
+    while ARGV[last + 1] do
+      local first = last + 2
+      number, last = number + 1, last + 1 + ARGV[last + 1]
+      local rejected = rejection(ARGV[5]:sub(number, number), first, last)
+      if rejected and is_transaction then
+        return { err = 'EXECABORT (Index ' .. number - 1 .. ', error: ' .. rejected.err .. ')' }
+      end
+      replies[number], will_run = rejected or nil, will_run or not rejected
+    end
+    if out_of_memory and will_run then
+      -- After a write that needs no memory, the server accepts the fence too.
+      call('PERSIST', KEYS[1])
+      refusal = store_fence()
+      if refusal then return refusal end
+    end
+  end
 end
 
 local failed, number, last = {}, 0, checks_end
 while ARGV[last + 1] do
-  local first = last + 3
-  number, last = number + 1, last + 2 + ARGV[last + 2]
+  local first = last + 2
+  number, last = number + 1, last + 1 + ARGV[last + 1]
   -- In Redis 6.2, INCRBYFLOAT can shrink the argument buffer of all scripts without updating its
   -- size, and a later, longer command crashes the server. SET with EX discards that buffer.
   if is_redis_6 and not replies[number] and ARGV[first]:upper() == 'INCRBYFLOAT' then
-    call('SET', KEYS[1], fence, 'EX', 3600)
+    redis_pcall('SET', KEYS[1], fence, 'EX', 3600)
     store_fence()
   end
-  local reply = replies[number] or call(unpack(ARGV, first, last))
-  if not is_exact(reply) then
-    -- The result of an increment is read again, as text. The client converts it.
-    local name = ARGV[first]:upper()
-    local is_increment = name == 'INCR' or name == 'DECR' or name == 'INCRBY' or name == 'DECRBY'
-    reply = is_increment and call('GET', ARGV[first + 1])
-      or name == 'HINCRBY' and call('HGET', ARGV[first + 1], ARGV[first + 2])
-    if type(reply) ~= 'string' then
-      reply = { err = 'INEXACT ' .. name .. ' has run, but a script cannot return its reply: it has an integer of 2^53 or more' }
+  local reply = replies[number] or redis_pcall(unpack(ARGV, first, last))
+  local kind = type(reply)
+  if kind == 'table' and not reply.ok or kind == 'number' and (reply <= -2 ^ 53 or reply >= 2 ^ 53) then
+    -- Returns false if the value has an integer that Lua has rounded.
+    local function is_exact(value)
+      if type(value) == 'number' then return value > -2 ^ 53 and value < 2 ^ 53 end
+      for index = 1, type(value) == 'table' and #value or 0 do
+        if not is_exact(value[index]) then return false end
+      end
+      return true
     end
-  end
-  if error_of(reply) then
-    -- Valkey moves no key between databases while the slot migrates. Outside a script it says
-    -- TRYAGAIN. With further commands, the check above has refused the call.
+
     local name = ARGV[first]:upper()
-    if number == 1 and (name == 'MOVE' or name == 'COPY') and reply.err:find('non local key', 1, true) then
-      return { err = 'TRYAGAIN the hash slot of this fenced write is migrating' }
+    if not is_exact(reply) then
+      -- The result of an increment is read again, as text. The client converts it.
+      local is_increment = name == 'INCR' or name == 'DECR' or name == 'INCRBY' or name == 'DECRBY'
+      reply = is_increment and redis_pcall('GET', ARGV[first + 1])
+        or name == 'HINCRBY' and redis_pcall('HGET', ARGV[first + 1], ARGV[first + 2])
+      if type(reply) ~= 'string' then
+        reply = { err = 'INEXACT ' .. name .. ' has run, but a script cannot return its reply: it has an integer of 2^53 or more' }
+      end
     end
-    reply, failed[#failed + 1] = reply.err, number
+    if reply.err then
+      -- Valkey moves no key between databases while the slot migrates. Outside a script it says
+      -- TRYAGAIN. With further commands, the check above has refused the call.
+      if number == 1 and (name == 'MOVE' or name == 'COPY') and reply.err:find('non local key', 1, true) then
+        return { err = 'TRYAGAIN the hash slot of this fenced write is migrating' }
+      end
+      reply, failed[#failed + 1] = native_error(reply.err, ARGV[first]).err, number
+    end
   end
   replies[number] = reply
 end

@@ -171,23 +171,36 @@ impl<'a> ScriptCall<'a> {
         };
         let mut call = self.without_arguments(form);
         call.arg(self.fence.get()).arg(self.ttl_secs);
-        call.arg(if self.is_transaction { "multi" } else { "" });
-        call.arg(secondary.as_deref().unwrap_or_default());
         call.arg(scratch).arg(refused_in_migration);
-        let is_foreign = |key: &&&[u8]| hash_slot(key) != hash_slot(&self.fence_keys.primary);
-        let has_foreign_key = undeclared.iter().any(is_foreign);
-        call.arg(if has_foreign_key { "foreign" } else { "" });
-        call.arg(undeclared.len()).arg(undeclared);
-        for command in &self.commands {
-            call.arg(match effect(command) {
-                Some(Effect::Read) => "r",
-                Some(Effect::Add | Effect::Store) => "m",
-                Some(Effect::Remove) => "w",
-                None if is_conditional_expire(command) => "7",
-                None => "?",
+        call.arg(String::from_iter(self.commands.iter().map(class)));
+        if self.is_transaction || secondary.is_some() || form.hides_keys {
+            call.arg(if self.is_transaction {
+                "multi"
+            } else {
+                "pipeline"
             });
+            call.arg(secondary.as_deref().unwrap_or_default());
+            let is_foreign = |key: &&&[u8]| hash_slot(key) != hash_slot(&self.fence_keys.primary);
+            let has_foreign_key = undeclared.iter().any(is_foreign);
+            call.arg(if has_foreign_key { "foreign" } else { "" });
+            call.arg(undeclared.len()).arg(undeclared);
+        } else {
+            call.arg("");
+        }
+        for command in &self.commands {
             call.arg(command.parts.len()).arg(&command.parts);
         }
         call
+    }
+}
+
+/// Returns the command's class, as the script describes it.
+fn class(command: &Command<'_>) -> char {
+    match effect(command) {
+        Some(Effect::Read) => 'r',
+        Some(Effect::Add | Effect::Store) => 'm',
+        Some(Effect::Remove) => 'w',
+        None if is_conditional_expire(command) => '7',
+        None => '?',
     }
 }
