@@ -11,6 +11,7 @@ pub(crate) mod guard;
 pub(crate) mod leases;
 pub(crate) mod local_queue;
 pub(crate) mod operation;
+mod outstanding;
 pub(crate) mod owner_attempt;
 pub(crate) mod readers;
 pub(crate) mod readiness;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
+use crate::lease::outstanding::OutstandingOperations;
 use crate::lease::renewal_queue::RenewalQueue;
 use crate::lease::rollbacks::PendingRollbacks;
 use crate::lease::scheduler::Scheduler;
@@ -16,6 +17,7 @@ use crate::telemetry::stats::Counters;
 pub(crate) struct LeaseContext {
     pub(crate) scheduler: Arc<Scheduler>,
     pub(super) renewals: Arc<RenewalQueue>,
+    pub(super) outstanding: OutstandingOperations,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) counters: Arc<Counters>,
     pub(crate) token_bits: TokenBits,
@@ -34,6 +36,7 @@ impl Default for LeaseContext {
         Self {
             renewals: RenewalQueue::new(&scheduler),
             scheduler,
+            outstanding: OutstandingOperations::default(),
             lifecycle: Lifecycle::default(),
             counters: Arc::default(),
             token_bits: TokenBits::default(),

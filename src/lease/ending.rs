@@ -33,7 +33,7 @@ use crate::error::Loss;
 use crate::lease::fairness::Streak;
 use crate::lease::local_queue::Expires;
 use crate::lease::local_queue::ticket::HeldTurn;
-use crate::lease::scheduler::{Due, Outstanding};
+use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
 use crate::proto::lease_record::state::{Cleanup, Ending, LeaseState};
 use crate::proto::time::Instant;
@@ -55,7 +55,7 @@ impl Lease {
         // Count the release before the lease stops counting as held. Otherwise a shutdown could see
         // neither, and finish before the release is sent.
         let is_awaited = why.is_some() && self.context.lifecycle.is_shut();
-        let _release = is_awaited.then(|| Outstanding::new(&self.context.scheduler));
+        let _release = is_awaited.then(|| self.context.outstanding.start());
         let (ending, loss) =
             self.update(|lease_state| (lease_state.end(why, now), lease_state.ended()));
         let Some(ending) = ending else { return loss };
@@ -90,7 +90,12 @@ impl Lease {
         }
         let mut state = self.state.lock();
         let (mut turn, granted_at) = (state.take_turn(), state.lease_state.granted_at());
+        let has_timer = state.lease_state.terms().keep_alive.is_some();
         drop(state);
+        // Before the turn passes on, because the next caller may reuse the lease and set a timer.
+        if has_timer && cleanup == Cleanup::Released {
+            self.context.scheduler.forget(&**self);
+        }
         let held = now.saturating_since(granted_at);
         counters.meter.hold.record_duration(held);
         if let Some(turn) = &mut turn {

@@ -15,8 +15,8 @@ use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::confirmation::Confirmation;
 use crate::lease::ending::LapseTimer;
+use crate::lease::outstanding::Outstanding;
 use crate::lease::renewal_queue::RenewalSlot;
-use crate::lease::scheduler::Outstanding;
 use crate::lease::state::{Lease, Phase};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::confirmation::Probe;
@@ -94,7 +94,7 @@ impl Operation {
                 waker: None,
                 slot: None,
             }),
-            _outstanding: is_extend.then(|| Outstanding::new(&lease.context.scheduler)),
+            _outstanding: is_extend.then(|| lease.context.outstanding.start()),
         });
         // The operation starts at `t0`.
         operation.feed(t0, Event::Start { probes });

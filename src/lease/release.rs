@@ -10,8 +10,9 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
+use crate::lease::outstanding::Outstanding;
 use crate::lease::rollbacks::Rollback;
-use crate::lease::scheduler::{Due, Outstanding};
+use crate::lease::scheduler::Due;
 use crate::lease::state::{Lease, Phase, ReleaseProgress};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease_record::state::LeaseState;
@@ -37,7 +38,7 @@ impl Lease {
             sent_at: now,
             votes: ReleaseVotes::default(),
             waker: None,
-            outstanding: Some(Outstanding::new(&self.context.scheduler)),
+            outstanding: Some(self.context.outstanding.start()),
         });
         let record = state.lease_state.record();
         let placement = record.base().placement;
@@ -111,8 +112,7 @@ impl Lease {
         node: NodeIndex,
         undo: Option<Request>,
     ) {
-        let shutdown =
-            OwedTo::Shutdown(Mutex::new(Some(Outstanding::new(&self.context.scheduler))));
+        let shutdown = OwedTo::Shutdown(Mutex::new(Some(self.context.outstanding.start())));
         PendingRelease::new(self, (at, node), undo, shutdown).send();
     }
 }
@@ -255,7 +255,7 @@ impl Due for PendingRelease {
     /// Abandons the release, and records until when the key may stay locked.
     fn give_up(&self) {
         let expires_by = clock::now() + with_slew_margin(self.at.view.longest_ttl());
-        self.lease.context.scheduler.record_unreleased(expires_by);
+        self.lease.context.outstanding.record_unreleased(expires_by);
         self.count_failure();
     }
 }

@@ -1,15 +1,17 @@
 //! One task per router that runs items when they are due.
 
+mod inbox;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::clock;
+use crate::lease::scheduler::inbox::Inbox;
 use crate::proto::time::Instant;
 use crate::telemetry::stats::Counters;
 
@@ -38,101 +40,60 @@ pub(crate) trait Due: fmt::Debug + Send + Sync {
 /// The router's handle to the scheduler task.
 #[derive(Debug, Default)]
 pub(crate) struct Scheduler {
-    inbox: Mutex<Inbox>,
+    inbox: Inbox,
     wake: Notify,
-    /// Operations that a shutdown waits for.
-    outstanding: AtomicUsize,
-    /// Until when abandoned releases may leave keys locked, in nanoseconds.
-    unreleased_until: AtomicU64,
-    all_done: Notify,
-}
-
-#[derive(Debug, Default)]
-struct Inbox {
-    /// New items, which the task takes in one batch: one per lease timer and per release retry.
-    arrived: Vec<Entry>,
     /// There is a newer view: leases that failed under the old one need not wait.
-    has_new_view: bool,
-    is_closed: bool,
+    has_new_view: AtomicBool,
 }
 
 impl Scheduler {
     /// Runs `item` at `due`. Returns false once the task has ended; the item is
     /// then never run.
     pub(crate) fn schedule(&self, item: Arc<dyn Due>, due: Instant) -> bool {
-        let mut inbox = self.inbox.lock();
-        if inbox.is_closed {
-            return false;
+        let added = self.inbox.add(item, due);
+        if let Ok(true) = added {
+            self.wake.notify_one();
         }
-        inbox.arrived.push(Entry { due, item });
-        drop(inbox);
-        self.wake.notify_one();
-        true
+        added.is_ok()
+    }
+
+    /// Frees an obsolete item early, if it was scheduled recently. Otherwise a purge frees it.
+    pub(crate) fn forget(&self, item: &dyn Due) {
+        self.inbox.remove(item);
     }
 
     /// Signals a newer view: items that wait for one run at once.
     pub(crate) fn on_view_change(&self) {
-        self.inbox.lock().has_new_view = true;
+        self.has_new_view.store(true, Ordering::Release);
         self.wake.notify_one();
-    }
-
-    /// Records that a release was given up, so that its key may stay locked `until` then.
-    pub(crate) fn record_unreleased(&self, until: Instant) {
-        self.unreleased_until
-            .fetch_max(until.as_nanos(), Ordering::AcqRel);
-    }
-
-    /// Waits up to `deadline` for all outstanding operations. Returns false if some remain, or an
-    /// abandoned release may have left a key locked.
-    pub(crate) async fn drained(&self, deadline: Instant) -> bool {
-        let all_gone = async {
-            loop {
-                let changed = self.all_done.notified();
-                if self.outstanding.load(Ordering::Acquire) == 0 {
-                    return;
-                }
-                changed.await;
-            }
-        };
-        let are_gone = clock::within(Some(deadline), all_gone).await.is_some();
-        are_gone && self.unreleased_until.load(Ordering::Acquire) <= clock::now().as_nanos()
     }
 
     /// Ends [`Self::run`].
     pub(crate) fn close(&self) {
-        self.inbox.lock().is_closed = true;
+        self.inbox.close();
         self.wake.notify_one();
     }
 
     /// Handles the end of the task: items that it has not taken over are given up.
     pub(crate) fn end(&self) {
-        let left = {
-            let mut inbox = self.inbox.lock();
-            inbox.is_closed = true;
-            inbox.take().arrived
-        };
-        left.iter().for_each(|entry| entry.item.give_up());
+        self.inbox.close();
+        self.inbox.take().for_each(|(_, item)| item.give_up());
     }
 
     /// Runs each item when it is due, until the scheduler is closed.
     pub(crate) async fn run(self: Arc<Self>, counters: Arc<Counters>) {
         let mut purge_at = Instant::default();
         let mut timer_queue = TimerQueue::default();
-        loop {
-            let Inbox {
-                arrived,
-                has_new_view,
-                is_closed,
-            } = self.inbox.lock().take();
-            if is_closed {
-                return;
-            }
+        while !self.inbox.is_closed() {
+            let has_new_view = self.has_new_view.swap(false, Ordering::AcqRel);
             let now = clock::now();
+            if has_new_view || now >= self.inbox.earliest().min(purge_at) {
+                self.inbox
+                    .take()
+                    .for_each(|(due, item)| timer_queue.add(due, item));
+            }
             if has_new_view {
                 timer_queue.on_view_change(now);
-            }
-            for Entry { due, item } in arrived {
-                timer_queue.add(due, item);
             }
             while let Some(items) = timer_queue.take_due(now) {
                 for item in items {
@@ -145,7 +106,11 @@ impl Scheduler {
                 purge_at = now + PURGE_INTERVAL;
                 timer_queue.purge(counters.held.level() as usize, now);
             }
-            let due = timer_queue.next().map(|due| due.min(purge_at));
+            let next = timer_queue
+                .next()
+                .unwrap_or(Instant::MAX)
+                .min(self.inbox.earliest());
+            let due = (next < Instant::MAX).then(|| next.min(purge_at));
             clock::within(due, self.wake.notified()).await;
         }
     }
@@ -197,42 +162,5 @@ impl Drop for TimerQueue {
     /// Runs when the task is dropped, or its router is gone.
     fn drop(&mut self) {
         self.0.values().flatten().for_each(|item| item.give_up());
-    }
-}
-
-/// An item and its time.
-#[derive(Debug)]
-struct Entry {
-    due: Instant,
-    item: Arc<dyn Due>,
-}
-
-impl Inbox {
-    /// Takes what has arrived since the last call. A closed inbox stays closed.
-    fn take(&mut self) -> Self {
-        let is_closed = self.is_closed;
-        let taken = std::mem::take(self);
-        self.is_closed = is_closed;
-        taken
-    }
-}
-
-/// An operation is outstanding while this value lives.
-#[derive(Debug)]
-pub(crate) struct Outstanding(Arc<Scheduler>);
-
-impl Outstanding {
-    /// Starts an operation that a shutdown waits for.
-    pub(crate) fn new(scheduler: &Arc<Scheduler>) -> Self {
-        scheduler.outstanding.fetch_add(1, Ordering::AcqRel);
-        Self(Arc::clone(scheduler))
-    }
-}
-
-impl Drop for Outstanding {
-    fn drop(&mut self) {
-        if self.0.outstanding.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.0.all_done.notify_waiters();
-        }
     }
 }

@@ -49,7 +49,7 @@ impl Leases {
     /// Waits for the releases in flight. Returns false if a released key may still be locked.
     pub(crate) async fn drained(&self) -> bool {
         let deadline = clock::now() + RELEASE_TIMEOUT;
-        self.lifecycle().check_origin().is_ok() && self.context.scheduler.drained(deadline).await
+        self.lifecycle().check_origin().is_ok() && self.context.outstanding.drained(deadline).await
     }
 
     /// Closes the router and waits for the releases in flight. Returns false if a key is still held
@@ -66,7 +66,7 @@ impl Leases {
         }
         self.end_leases(None);
         // A holder that finishes during the first wait starts another release.
-        let drained = || self.context.scheduler.drained(deadline);
+        let drained = || self.context.outstanding.drained(deadline);
         drained().await && self.is_idle() && drained().await
     }
 
@@ -87,7 +87,7 @@ impl Leases {
         self.wait_for_queues().await;
         revoked.sort_unstable();
         revoked.dedup();
-        let all_released = self.is_idle() && self.context.scheduler.drained(deadline).await;
+        let all_released = self.is_idle() && self.context.outstanding.drained(deadline).await;
         ShutdownReport {
             revoked,
             all_released,

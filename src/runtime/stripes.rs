@@ -29,6 +29,12 @@ impl<T> Striped<T> {
         &self.0[STRIPE.with(|stripe| *stripe)].0
     }
 
+    /// Returns the stripe for a value with this hash, whichever thread asks.
+    pub(crate) fn by_hash(&self, hash: u64) -> &T {
+        // A hash map within the stripe uses the lowest and the highest bits.
+        &self.0[(hash >> 40) as usize % STRIPES].0
+    }
+
     /// Returns an iterator over all stripes.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.0.iter().map(|stripe| &stripe.0)
