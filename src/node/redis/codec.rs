@@ -8,6 +8,7 @@ pub(crate) mod command_group;
 pub(crate) mod control;
 pub(crate) mod decode;
 pub(crate) mod encode;
+mod extend;
 pub(crate) mod key_replies;
 pub(crate) mod permits;
 mod quarantine;

@@ -39,6 +39,8 @@ pub(crate) struct Dialect {
     pub(crate) id: Vec<u8>,
     pub(crate) member: Vec<u8>,
     pub(crate) counters: Vec<u8>,
+    /// The key of the shared identity check.
+    pub(crate) shared_identity: Vec<u8>,
     pub(crate) scripts: Scripts,
     pub(crate) capabilities: Capabilities,
     pub(crate) incarnation: Vec<u8>,

@@ -76,6 +76,8 @@ pub(crate) enum GroupKind {
     Clock,
     /// INFO, to check the server's identity and optionally its eviction policy (B13).
     Identity { with_policy: bool },
+    /// An identity check that may return another client's recent result (C17).
+    SharedIdentity,
     /// SCRIPT LOAD.
     Load(Script),
 }
@@ -201,7 +203,7 @@ impl CommandGroup {
         }
     }
 
-    /// Returns true if the group is an identity check.
+    /// Returns true if the group is the connection's own identity check.
     pub(crate) fn is_check(&self) -> bool {
         matches!(self.kind, GroupKind::Identity { .. })
     }
@@ -251,6 +253,7 @@ impl CommandGroup {
             GroupKind::Ask(_) => Some(Script::Ask),
             GroupKind::ReleaseScript => Some(Script::Release),
             GroupKind::Recheck => Some(Script::Status),
+            GroupKind::SharedIdentity => Some(Script::Identity),
             GroupKind::Control => Script::from_request(&self.requests.first()?.request),
             _ => None,
         }

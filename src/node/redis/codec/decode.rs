@@ -114,7 +114,10 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
             ("ACQUIRE", scripted(|_, values| acquired(values)))
         }
         GroupKind::AcquireAny(_) => ("ACQUIRE_ANY", scripted(|_, values| acquired_any(values))),
-        GroupKind::Extend(_) => ("EXTEND", scripted(|_, values| extended(values))),
+        GroupKind::Extend(_) => (
+            "EXTEND",
+            all_kept(group, replies).or_else(|| scripted(|_, values| extended(values))),
+        ),
         GroupKind::Ask(Some(_)) => ("a request", scripted(asked)),
         GroupKind::Ask(None) => ("a request", scripted(asked_in_any_view)),
         GroupKind::ReleaseScript | GroupKind::ReleaseShared => {
@@ -127,6 +130,7 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         | GroupKind::Recheck
         | GroupKind::Clock
         | GroupKind::Identity { .. }
+        | GroupKind::SharedIdentity
         | GroupKind::Load(_) => ("a request", None),
     };
     read.ok_or_else(|| malformed_reply(what))
@@ -244,6 +248,13 @@ fn resolve(
         Value::Error(line) => Is(Err(ErrorReply::parse(line).explain())),
         _ => return None,
     })
+}
+
+/// Decodes the single count by which `extend.lua` reports that it kept all keys.
+fn all_kept(group: &CommandGroup, replies: &[u8]) -> Option<Actions> {
+    let count = Replies::new(marked(replies, 2, group.reply_mark)?).int()?;
+    let counter = u64::try_from(count).ok()?;
+    for_each(&group.requests, |_| Some(Is(Ok(Reply::Kept { counter }))))
 }
 
 /// Decodes the reply of a release script.

@@ -9,7 +9,8 @@ use crate::node::redis::resp::encoder::{
     array, bulk, bulk_number, bulk_with_prefix, command, number,
 };
 use crate::proto::lease::{Key, Token, Ttl};
-use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
+use crate::proto::node::message::{FenceCounterId, Request, ViewId};
+use crate::proto::node::verification::SHARED_TTL;
 
 impl Dialect {
     /// Appends the commands of `group`, and records how many replies to expect.
@@ -37,13 +38,9 @@ impl Dialect {
                 self.count(requests, slots, out);
                 group.replies_due = 1 + slots.len() + 1;
             }
-            GroupKind::AcquireScript(view) => {
-                self.leases(Script::Acquire, *view, requests, reply_mark, out)
-            }
+            GroupKind::AcquireScript(view) => self.acquires(*view, requests, reply_mark, out),
             GroupKind::AcquireAny(view) => self.permits(*view, requests, reply_mark, out),
-            GroupKind::Extend(view) => {
-                self.leases(Script::Extend, *view, requests, reply_mark, out)
-            }
+            GroupKind::Extend(view) => self.extends(*view, requests, reply_mark, out),
             GroupKind::Ask(view) => self.ask(*view, requests, reply_mark, out),
             GroupKind::ReleaseScript => {
                 self.releases(Script::Release, requests, reply_mark, out);
@@ -76,6 +73,11 @@ impl Dialect {
                 asked.iter().for_each(|part| command(out, &[b"INFO", part]));
                 group.replies_due = asked.len();
             }
+            GroupKind::SharedIdentity => {
+                self.begin(Script::Identity, 1, 1, out);
+                bulk(out, &self.shared_identity);
+                bulk_number(out, SHARED_TTL.as_millis() as u64);
+            }
             GroupKind::Load(script) => script.load(out),
         }
     }
@@ -98,45 +100,35 @@ impl Dialect {
         bulk_number(out, reply_mark);
     }
 
-    /// Encodes what ACQUIRE and EXTEND have in common as scripts.
-    fn leases(
+    fn acquires(
         &self,
-        script: Script,
         view: ViewId,
         requests: &[PendingRequest],
         reply_mark: u32,
         out: &mut Vec<u8>,
     ) {
-        self.begin(script, 2 + requests.len(), 2 + 5 * requests.len(), out);
+        self.begin(
+            Script::Acquire,
+            2 + requests.len(),
+            2 + 5 * requests.len(),
+            out,
+        );
         bulk(out, &self.id);
         bulk(out, &self.counters);
         self.keys(requests, out);
         bulk(out, view.to_string().as_bytes());
         for pending in requests {
-            match &pending.request {
-                Request::Acquire {
-                    token,
-                    ttl,
-                    slot,
-                    floor,
-                    count,
-                    ..
-                } => {
-                    lease(out, token, *ttl, *slot, *floor);
-                    bulk_number(out, *count);
-                }
-                Request::Extend {
-                    token,
-                    ttl,
-                    slot,
-                    floor,
-                    if_missing,
-                    ..
-                } => {
-                    lease(out, token, *ttl, *slot, *floor);
-                    mode(out, *if_missing);
-                }
-                _ => {}
+            if let Request::Acquire {
+                token,
+                ttl,
+                slot,
+                floor,
+                count,
+                ..
+            } = &pending.request
+            {
+                lease(out, token, *ttl, *slot, *floor);
+                bulk_number(out, *count);
             }
         }
         bulk_number(out, reply_mark);
@@ -350,17 +342,6 @@ pub(super) fn lease(out: &mut Vec<u8>, token: &Token, ttl: Ttl, slot: FenceCount
     bulk_number(out, ttl.kept_millis());
     bulk_counter_id(out, slot);
     bulk_number(out, floor);
-}
-
-/// Appends the mode of an extend, which says whether a missing entry is recreated.
-fn mode(out: &mut Vec<u8>, if_missing: IfMissing) {
-    bulk(
-        out,
-        match if_missing {
-            IfMissing::Recreate => b"heal",
-            IfMissing::Report => b"keep",
-        },
-    );
 }
 
 /// Appends `slot` as it is displayed.

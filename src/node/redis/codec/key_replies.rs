@@ -91,6 +91,10 @@ fn swapped(values: &mut Replies<'_>) -> Option<Answer> {
 pub(super) fn extended(values: &mut Replies<'_>) -> Option<Answer> {
     let parts = match values.next()? {
         Value::List(parts) => parts,
+        Value::Int(count) => {
+            let counter = u64::try_from(count).ok()?;
+            return Some(Ok(Reply::Kept { counter }));
+        }
         other => return wrong_type(other),
     };
     let counter = |values: &mut Replies<'_>| u64::try_from(values.int()?).ok();

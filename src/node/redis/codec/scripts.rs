@@ -58,10 +58,11 @@ pub(crate) enum Script {
     Ask,
     AcquireShared,
     ReleaseShared,
+    Identity,
 }
 
 impl Script {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Acquire,
         Self::Extend,
         Self::Release,
@@ -77,6 +78,7 @@ impl Script {
         Self::Ask,
         Self::AcquireShared,
         Self::ReleaseShared,
+        Self::Identity,
     ];
 
     /// Returns the script for `request`, or `None` if it is a plain command.
@@ -126,6 +128,7 @@ impl Script {
             Self::Accept => include_str!("lua/accept.lua"),
             Self::Adopt => include_str!("lua/adopt.lua"),
             Self::Restamp => include_str!("lua/restamp.lua"),
+            Self::Identity => include_str!("lua/identity.lua"),
         }
     }
 

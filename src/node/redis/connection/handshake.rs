@@ -93,6 +93,7 @@ pub(crate) async fn connect(
         id: format!("{}!id", options.namespace).into_bytes(),
         member: format!("{}!m", options.namespace).into_bytes(),
         counters: format!("{}!c", options.namespace).into_bytes(),
+        shared_identity: format!("{}!i", options.namespace).into_bytes(),
         scripts: BUNDLE.scripts.clone(),
         capabilities: Capabilities::default(),
         incarnation: identity.incarnation()?.into_bytes(),

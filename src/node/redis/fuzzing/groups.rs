@@ -31,6 +31,7 @@ pub(crate) fn dialect(config: &RouterConfig) -> Dialect {
         id: format!("{}!id", config.namespace).into_bytes(),
         member: format!("{}!m", config.namespace).into_bytes(),
         counters: format!("{}!c", config.namespace).into_bytes(),
+        shared_identity: format!("{}!i", config.namespace).into_bytes(),
         scripts,
         capabilities: Capabilities::default(),
         incarnation: b"run-1/replid-1".to_vec(),

@@ -65,6 +65,8 @@ pub(crate) struct Completion {
     pub(crate) count: Count,
     /// The server has denied an optional command.
     pub(crate) is_denied: bool,
+    /// A shared identity check has confirmed nothing.
+    pub(crate) shared_check_failed: bool,
     /// The server has lost its scripts.
     pub(crate) is_unloaded: bool,
 }

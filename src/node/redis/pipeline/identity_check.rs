@@ -12,6 +12,10 @@
 //! that matches the handshake verifies every reply in between. A check precedes a batch if the
 //! last one is older than [`CHECK_INTERVAL`]. If the server does not push, is slow, or can evict, a
 //! check follows every batch, and the replies wait for it.
+//!
+//! **Shared checks.** INFO costs a server more than two locks. A check ahead of locks is therefore a
+//! script, which returns any client's recent result (C17). It only ever confirms that nothing has
+//! changed. After any other reply, INFO decides.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,18 +27,19 @@ use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
+use crate::proto::node::verification::{MAX_SHARED_AGE, Verification};
 use crate::proto::time::Instant;
 
 /// How old the last check may be when a request that relies on it is sent.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How old the last check may be when a reply is trusted. This bounds how long a change without a
-/// push goes unnoticed.
-const MAX_AGE: Duration = Duration::from_millis(100);
-
 /// A server that takes longer to answer is checked behind each batch: a check
 /// ahead of the batch would be too old when the answers arrive.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(40);
+
+/// How long INFO is used after a shared check has failed. The server may not allow the script, and
+/// each failure costs its batch another round trip.
+const SHARING_PAUSE: Duration = Duration::from_secs(600);
 
 /// Compares what a server reports about itself with its incarnation when the
 /// connection was made.
@@ -55,6 +60,27 @@ pub(crate) fn verify(
             other => return Err(unexpected(other, "INFO")),
         }
     }
+    check_fields(&identity, with_policy, incarnation, evictions)?;
+    if with_policy {
+        evictions.set_possible(identity.can_evict());
+    }
+    Ok(())
+}
+
+/// Returns true if the reply to a shared check shows the server as this connection knows it.
+pub(crate) fn is_unchanged(reply: &[u8], incarnation: &[u8], evictions: &Evictions) -> bool {
+    let mut identity = Identity::default();
+    identity.parse_section(Replies::new(reply).bulk().unwrap_or_default());
+    check_fields(&identity, true, incarnation, evictions).is_ok()
+        && identity.can_evict() == evictions.are_possible()
+}
+
+fn check_fields(
+    identity: &Identity,
+    with_policy: bool,
+    incarnation: &[u8],
+    evictions: &Evictions,
+) -> Result<(), NodeError> {
     let must_say = if with_policy {
         &["role", "maxmemory_policy"][..]
     } else {
@@ -67,7 +93,6 @@ pub(crate) fn verify(
     identity.check_same(incarnation, evictions.are_ignored())?;
     if with_policy {
         identity.check_eviction()?;
-        evictions.set_possible(identity.can_evict());
     }
     Ok(())
 }
@@ -77,12 +102,17 @@ pub(crate) fn verify(
 pub(crate) struct Checks {
     has_pushes: bool,
     check_at: Instant,
+    /// Whether the last check was a shared one.
+    was_shared: bool,
+    /// No shared check is sent before this time.
+    shares_from: Instant,
 }
 
 /// The position of a check relative to its batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
     Ahead,
+    SharedAhead,
     Behind { with_policy: bool },
 }
 
@@ -93,27 +123,49 @@ impl Checks {
         Self {
             has_pushes,
             check_at: verified_at + CHECK_INTERVAL,
+            was_shared: false,
+            shares_from: verified_at,
         }
     }
 
     /// Returns the check for a batch that relies on the server's identity and has the `expected`
-    /// latency.
+    /// latency. A shared check may write, so it goes only with a batch that `writes`.
     pub(crate) fn due(
         &mut self,
         now: Instant,
         expected: Duration,
+        writes: bool,
         evictions: &Evictions,
     ) -> Option<Check> {
-        let is_due = now >= self.check_at;
+        // The age of a shared result leaves less time for the round trip.
+        let advance = if self.was_shared {
+            (expected + MAX_SHARED_AGE).saturating_sub(MAX_ROUND_TRIP)
+        } else {
+            Duration::ZERO
+        };
+        let is_due = now + advance >= self.check_at;
+        let check =
+            if !self.has_pushes || expected > MAX_ROUND_TRIP || evictions.need_check_behind() {
+                Check::Behind {
+                    with_policy: is_due,
+                }
+            } else if !is_due {
+                return None;
+            } else if writes && now >= self.shares_from {
+                Check::SharedAhead
+            } else {
+                Check::Ahead
+            };
         if is_due {
             self.check_at = now + CHECK_INTERVAL;
+            self.was_shared = check == Check::SharedAhead;
         }
-        if !self.has_pushes || expected > MAX_ROUND_TRIP || evictions.need_check_behind() {
-            return Some(Check::Behind {
-                with_policy: is_due,
-            });
-        }
-        is_due.then_some(Check::Ahead)
+        Some(check)
+    }
+
+    /// Records that a shared check has confirmed nothing.
+    pub(crate) fn pause_sharing(&mut self, now: Instant) {
+        self.shares_from = now + SHARING_PAUSE;
     }
 }
 
@@ -126,10 +178,7 @@ pub(crate) fn check(with_policy: bool, now: Instant) -> CommandGroup {
 #[derive(Debug)]
 pub(crate) struct ReplyTrust {
     has_pushes: bool,
-    /// When the newest check that passed was requested.
-    verified_at: Instant,
-    /// A push or a refusal has arrived since then.
-    is_unverified: bool,
+    verification: Verification,
     /// A push arrived in the middle of the replies to a check: what the check
     /// read before the push is out of date.
     check_is_stale: bool,
@@ -143,8 +192,7 @@ impl ReplyTrust {
     pub(crate) fn new(has_pushes: bool, verified_at: Instant) -> Self {
         Self {
             has_pushes,
-            verified_at,
-            is_unverified: false,
+            verification: Verification::new(verified_at),
             check_is_stale: false,
             asked_at: verified_at,
             held: VecDeque::new(),
@@ -154,7 +202,7 @@ impl ReplyTrust {
     /// Records that the server's data may have changed. `front` is the oldest group in flight, and
     /// `read` bytes of its replies had arrived.
     pub(crate) fn mark_unverified(&mut self, front: Option<&CommandGroup>, read: usize) {
-        self.is_unverified = true;
+        self.verification.doubt();
         self.check_is_stale |= read > 0 && front.is_some_and(CommandGroup::is_check);
     }
 
@@ -166,10 +214,9 @@ impl ReplyTrust {
         now: Instant,
         evictions: &Evictions,
     ) -> bool {
-        let is_stale = now > self.verified_at + MAX_AGE || evictions.need_check_behind();
-        !self.held.is_empty()
-            || group.kind.relies_on_identity()
-                && (!self.has_pushes || self.is_unverified || is_stale)
+        let is_vouched_for =
+            self.has_pushes && self.verification.vouches_at(now) && !evictions.need_check_behind();
+        !self.held.is_empty() || group.kind.relies_on_identity() && !is_vouched_for
     }
 
     pub(crate) fn hold(&mut self, group: CommandGroup, replies: &[u8]) {
@@ -179,14 +226,18 @@ impl ReplyTrust {
     /// A check that was requested at `asked_at` has passed.
     pub(crate) fn verified(&mut self, asked_at: Instant) {
         if !std::mem::take(&mut self.check_is_stale) {
-            self.is_unverified = false;
-            self.verified_at = self.verified_at.max(asked_at);
+            self.verification.own_check_passed(asked_at);
         }
+    }
+
+    /// A shared check that was requested at `asked_at` has passed. Held replies stay held.
+    pub(crate) fn shared_check_passed(&mut self, asked_at: Instant) {
+        self.verification.shared_check_passed(asked_at);
     }
 
     /// Removes the oldest held group, unless the server is still unverified.
     pub(crate) fn next_verified(&mut self) -> Option<(CommandGroup, Vec<u8>)> {
-        if self.is_unverified {
+        if self.verification.is_in_doubt() {
             return None;
         }
         self.held.pop_front()
@@ -195,8 +246,8 @@ impl ReplyTrust {
     /// Returns true if a check should be in flight. Without held replies this is rate limited,
     /// because a server may be flushed continuously.
     pub(crate) fn wants_check(&mut self, now: Instant) -> bool {
-        let wants =
-            !self.held.is_empty() || self.is_unverified && now >= self.asked_at + CHECK_INTERVAL;
+        let wants = !self.held.is_empty()
+            || self.verification.is_in_doubt() && now >= self.asked_at + CHECK_INTERVAL;
         if wants {
             self.asked_at = now;
         }
@@ -326,19 +377,25 @@ mod tests {
         let (quick, none) = (Duration::from_millis(1), Evictions::default());
         let behind = |with_policy| Some(Check::Behind { with_policy });
         let mut reported = Checks::new(true, at(0));
-        assert_eq!(reported.due(at(49), quick, &none), None);
-        assert_eq!(reported.due(at(50), quick, &none), Some(Check::Ahead));
-        assert_eq!(reported.due(at(99), quick, &none), None);
-        // The first after a pause.
-        assert_eq!(reported.due(at(5_000), quick, &none), Some(Check::Ahead));
+        assert_eq!(reported.due(at(49), quick, false, &none), None);
         assert_eq!(
-            reported.due(at(5_001), MAX_ROUND_TRIP + quick, &none),
+            reported.due(at(50), quick, false, &none),
+            Some(Check::Ahead)
+        );
+        assert_eq!(reported.due(at(99), quick, false, &none), None);
+        // The first after a pause.
+        assert_eq!(
+            reported.due(at(5_000), quick, false, &none),
+            Some(Check::Ahead)
+        );
+        assert_eq!(
+            reported.due(at(5_001), MAX_ROUND_TRIP + quick, false, &none),
             behind(false)
         );
         let mut unreported = Checks::new(false, at(0));
-        assert_eq!(unreported.due(at(1), quick, &none), behind(false));
-        assert_eq!(unreported.due(at(50), quick, &none), behind(true));
-        assert_eq!(unreported.due(at(51), quick, &none), behind(false));
+        assert_eq!(unreported.due(at(1), quick, false, &none), behind(false));
+        assert_eq!(unreported.due(at(50), quick, false, &none), behind(true));
+        assert_eq!(unreported.due(at(51), quick, false, &none), behind(false));
     }
 
     #[test]
@@ -350,7 +407,7 @@ mod tests {
             verify(&info(&[role, evicted, memory]), true, b"a/b", &evictions).is_ok()
         };
         let is_checked_behind = || {
-            let sent = Checks::new(true, at(0)).due(at(1), Duration::ZERO, &evictions);
+            let sent = Checks::new(true, at(0)).due(at(1), Duration::ZERO, false, &evictions);
             let is_held =
                 ReplyTrust::new(true, at(0)).must_hold(&sample_group(EXTEND), at(1), &evictions);
             assert_eq!(sent.is_some(), is_held);
@@ -361,6 +418,29 @@ mod tests {
         assert!(!check("evicted_keys:1\r\n"));
         evictions.set_ignored(true);
         assert!(check("evicted_keys:1\r\n") && !is_checked_behind());
+    }
+
+    #[test]
+    fn a_shared_check_is_repeated_before_it_is_too_old_for_a_reply() {
+        let none = Evictions::default();
+        for round_trip in [0, 16, 17, 40] {
+            let mut checks = Checks::new(true, at(0));
+            let mut verification = Verification::new(at(0));
+            for now in 0..500 {
+                if let Some(check) =
+                    checks.due(at(now), Duration::from_millis(round_trip), true, &none)
+                {
+                    assert_eq!(check, Check::SharedAhead);
+                    verification.shared_check_passed(at(now));
+                }
+                assert!(verification.vouches_at(at(now + round_trip + 10)));
+            }
+            checks.pause_sharing(at(500));
+            assert_eq!(
+                checks.due(at(600), Duration::ZERO, true, &none),
+                Some(Check::Ahead)
+            );
+        }
     }
 
     fn sample_group(kind: u8) -> CommandGroup {

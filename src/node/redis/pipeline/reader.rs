@@ -411,6 +411,22 @@ impl<'a> ConnectionReader<'a> {
             self.read_clock(group.sent_at, time);
             return Ok(());
         }
+        if matches!(group.kind, GroupKind::SharedIdentity) {
+            let reply = group.unpack(replies);
+            if identity_check::is_unchanged(
+                reply,
+                &self.dialect.incarnation,
+                &self.pipeline.evictions,
+            ) {
+                self.trust.shared_check_passed(group.sent_at);
+            } else {
+                self.trust.mark_unverified(None, 0);
+                let is_unloaded = group.is_unloaded(reply);
+                completion.is_unloaded |= is_unloaded;
+                completion.shared_check_failed |= !is_unloaded;
+            }
+            return Ok(());
+        }
         // B13: an error such as READONLY may be the only trace of a brief demotion.
         if group.is_refused && identity_check::suggests_failover(replies) {
             self.trust.mark_unverified(None, 0);
@@ -462,7 +478,11 @@ impl<'a> ConnectionReader<'a> {
                 self.pipeline.server_clock.set_watched_since(since);
                 events::clock_stepped(node, step, with_drift_margin(longest_ttl));
             }
-            ClockCheck::Back(step) => events::clock_stepped_back(node, step),
+            ClockCheck::Back(step) => {
+                // C17: a shared result may now be older than it seems.
+                self.trust.mark_unverified(None, 0);
+                events::clock_stepped_back(node, step);
+            }
         }
     }
 

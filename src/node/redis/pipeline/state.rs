@@ -488,6 +488,9 @@ impl Pipeline {
                 // E5: the ACL has changed. Without this, the resent requests would be denied again.
                 writer.capabilities.forget_commands();
             }
+            if completion.shared_check_failed {
+                writer.checks.pause_sharing(now);
+            }
             if let Some(was_good) = completion.joined {
                 writer.join_backoff.learn(was_good);
             }

@@ -76,7 +76,7 @@ pub(crate) struct Writer {
     pub(crate) clock_hold: Option<ClockHold>,
     /// When the last reading of the server's clock becomes too old for a lock.
     read_clock_at: Instant,
-    checks: Checks,
+    pub(crate) checks: Checks,
     window: Window,
     in_flight: InFlight,
     /// When the next heartbeat is due. See [`HEARTBEAT_INTERVAL`].
@@ -185,8 +185,14 @@ impl Writer {
                 self.push(CommandGroup::new(GroupKind::Clock, Vec::new(), now));
             }
             let check = self.check(&batch, now, evictions);
-            if check == Some(Check::Ahead) {
-                self.push(identity_check::check(true, now));
+            match check {
+                Some(Check::Ahead) => self.push(identity_check::check(true, now)),
+                Some(Check::SharedAhead) => self.push(CommandGroup::new(
+                    GroupKind::SharedIdentity,
+                    Vec::new(),
+                    now,
+                )),
+                _ => {}
             }
             if self.capabilities.has_msetex {
                 batch.join(&mut self.join_backoff);
@@ -212,7 +218,14 @@ impl Writer {
         if !batch.relies_on_identity() {
             return None;
         }
-        self.checks.due(now, self.window.expected(), evictions)
+        let writes =
+            |group: &CommandGroup| group.acquires() || matches!(group.kind, GroupKind::Extend(_));
+        self.checks.due(
+            now,
+            self.window.expected(),
+            batch.groups.iter().any(writes),
+            evictions,
+        )
     }
 
     /// Returns true if a batch may be sent now.
