@@ -37,10 +37,7 @@ done
 scripts/compatibility.sh run
 for check in cli macos wine; do scripts/platforms.sh "$check"; done
 cargo test --all-features --test documents -- --ignored
-# Elsewhere than in target/: there cargo would take what it packed before for the same.
-packages=$(mktemp -d)
-CARGO_TARGET_DIR=$packages cargo package --package ringlock-ring --package ringlock-proto --package ringlock
-rm -r "$packages"
+scripts/installs.sh
 # An exporter for a newer `metrics` than the library reports to shows nothing.
 newest=$(cd / && cargo info metrics 2>/dev/null | sed -n 's/^version: \([0-9]*\.[0-9]*\).*/\1/p')
 if ! grep -q "^metrics = .*\"$newest\"" Cargo.toml; then

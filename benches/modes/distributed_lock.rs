@@ -9,7 +9,7 @@ use distributed_lock_core::traits::{DistributedLock, LockHandle, LockProvider};
 use distributed_lock_redis::{RedisLockHandle, RedisLockProvider};
 use fred_9::prelude::{ClientLike, ConnectionConfig, RedisClient, RedisConfig};
 use ringlock_bench::Fault;
-use ringlock_bench::contenders::TTL_MS;
+
 use ringlock_bench::contenders::retrying::{Busy, Retrying};
 use ringlock_bench::keys::KeySpace;
 use ringlock_bench::load::{Locker, ReleaseOutcome};
@@ -23,10 +23,10 @@ pub(crate) const PEER: Peer = Peer {
 };
 
 fn make(site: Site) -> ConnectFuture {
-    Box::pin(site.contender(async |urls, keys| {
-        let ttl = Duration::from_millis(TTL_MS);
+    Box::pin(site.contender(async |deployment, keys| {
+        let ttl = deployment.ttl();
         let mut provider = RedisLockProvider::builder();
-        for url in urls {
+        for url in deployment.urls()? {
             provider = provider.client(connect(&url).await?);
         }
         let provider = provider

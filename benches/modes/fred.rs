@@ -9,7 +9,7 @@ use fred::prelude::{
 use ringlock_bench::Fault;
 use ringlock_bench::contenders::bare::RELEASE;
 use ringlock_bench::contenders::retrying::{Busy, Retrying};
-use ringlock_bench::contenders::{TTL_MS, token};
+use ringlock_bench::contenders::token;
 use ringlock_bench::keys::KeySpace;
 use ringlock_bench::load::{Locker, ReleaseOutcome};
 use ringlock_bench::peers::{ConnectFuture, Kind, Peer, Site};
@@ -22,7 +22,8 @@ pub(crate) const PEER: Peer = Peer {
 };
 
 fn make(site: Site) -> ConnectFuture {
-    Box::pin(site.contender(async |urls, keys| {
+    Box::pin(site.contender(async |deployment, keys| {
+        let urls = deployment.urls()?;
         let url = urls.first().ok_or("no node to connect to")?;
         let client = Builder::from_config(Config::from_url(url)?)
             .with_connection_config(|config| config.tcp.nodelay = Some(true))
@@ -33,6 +34,7 @@ fn make(site: Site) -> ConnectFuture {
             client,
             keys,
             release: release.into(),
+            ttl_ms: deployment.ttl().as_millis().try_into()?,
         }))
     }))
 }
@@ -42,6 +44,7 @@ struct Fred {
     client: Client,
     keys: Arc<KeySpace>,
     release: Arc<str>,
+    ttl_ms: i64,
 }
 
 struct Lease {
@@ -54,7 +57,7 @@ impl Locker for Fred {
 
     async fn acquire(&self, _: usize, key: usize) -> Result<Lease, Fault> {
         let token = token();
-        let (name, ttl) = (self.keys.get(key), TTL_MS.cast_signed());
+        let (name, ttl) = (self.keys.get(key), self.ttl_ms);
         let expiration = Some(Expiration::PX(ttl));
         let options = Some(SetOptions::NX);
         let taken: Option<String> = self

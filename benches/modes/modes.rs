@@ -1,12 +1,12 @@
 //! Sharded and quorum mode, compared with each other and with peers.
 //!
 //! ```sh
-//! cargo bench --bench modes               # everything, several minutes
-//! cargo bench --bench modes -- --quick    # one to two minutes
+//! cargo bench --bench modes               # everything, about an hour
+//! cargo bench --bench modes -- --quick    # about three minutes
 //! cargo bench --bench modes -- --help
 //! ```
 //!
-//! The program `ringlock-bench` runs the same without the crates `rslock`,
+//! The program `ringlock-bench` runs the same without the crates
 //! `distributed-lock-redis` and `fred`.
 //! Without `--bench`, as in `cargo test --benches`, every scene runs once and
 //! briefly.
@@ -15,14 +15,12 @@
 mod distributed_lock_peer;
 #[path = "fred.rs"]
 mod fred_peer;
-#[path = "rslock.rs"]
-mod rslock_peer;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     ringlock_bench::run_bench(&[
-        rslock_peer::PEER,
+        ringlock_bench::contenders::rslock::RSLOCK,
         distributed_lock_peer::PEER,
         fred_peer::PEER,
     ])

@@ -20,10 +20,7 @@ pub(crate) fn report_override(stored: &View, started: &View) {
 
 /// Refuses fewer replicas than the code has set for a list of URLs, which is not otherwise compared.
 pub(crate) fn check_min_replicas(config: &Config, view: &View) -> Result<(), Error> {
-    let (required, served) = (
-        config.min_replicas,
-        view.next().unwrap_or(view.topology()).replicas,
-    );
+    let (required, served) = (config.min_replicas, view.target().replicas);
     if config.url_settings.is_none() || served >= required {
         return Ok(());
     }
@@ -45,7 +42,7 @@ pub(crate) fn report(
     registry: &NodeRegistry,
 ) {
     let (seeds, prefix) = (registry.seeds(), registry.key_prefix());
-    let target = view.next().unwrap_or(view.topology());
+    let target = view.target();
     for (problem, remedy) in config.url_setting_problems(target) {
         events::url_setting_problem(view.id(), &problem, remedy);
     }

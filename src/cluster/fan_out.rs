@@ -8,14 +8,12 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::nodes::NodeHandle;
+use crate::config::timeouts::HANDSHAKE_STEPS;
 use crate::config::timeouts::MAX_STEP_TIMEOUT;
 use crate::node::{self, Node};
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
-
-/// How long to wait for a new connection, in [step timeouts](Node::step_timeout).
-const HANDSHAKE_STEPS: u32 = 3;
 
 /// Sends one membership request.
 pub(crate) async fn ask(node: &dyn Node, request: Request) -> Answer {

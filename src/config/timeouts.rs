@@ -8,6 +8,9 @@ pub(crate) const MIN_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that is silent for this long is closed anyway.
 pub(crate) const MAX_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How long to wait for a new connection, in step timeouts.
+pub(crate) const HANDSHAKE_STEPS: u32 = 3;
+
 /// Returns how long a node may take to answer a membership request. That needs up to two round trips,
 /// and a connect about ten.
 #[cfg(feature = "redis")]

@@ -30,7 +30,7 @@ use super::{Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Watch};
 use crate::clock;
 use crate::clock::paused::RealTime;
 use crate::config::node_url::ignored_fields;
-use crate::config::timeouts::step_timeout;
+use crate::config::timeouts::{HANDSHAKE_STEPS, step_timeout};
 use crate::config::{Config, NodeConfig, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
@@ -122,7 +122,7 @@ impl RedisNode {
 
     /// Begins a query on a dedicated connection, which may need TLS and a login first.
     fn query_attempt(&self) -> Attempt {
-        Attempt::until(clock::now() + 3 * self.step_timeout())
+        Attempt::until(clock::now() + HANDSHAKE_STEPS * self.step_timeout())
     }
 
     /// Runs a query on a dedicated connection.

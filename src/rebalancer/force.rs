@@ -130,7 +130,7 @@ impl Rebalancer {
             left,
             ..
         } = &assessment;
-        let from = before.next().unwrap_or(before.topology());
+        let from = before.target();
         Ok(ForceOutlook {
             view: before.id(),
             stopped: left.iter().map(|handle| handle.name.to_string()).collect(),

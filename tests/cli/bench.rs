@@ -61,6 +61,8 @@ fn it_is_replaced_by_the_program_in_the_path() {
         (&["bench", "--quick", "--only", "hot"], "--quick --only hot"),
         (&["bench", "--help"], "--help"),
         (&["bench", "-h"], "-h"),
+        (&["--config", "a.toml", "bench"], "--config a.toml"),
+        (&["bench", "--config", "a.toml"], "--config a.toml"),
         (&["bench", "--quick", "--json"], "--quick --json"),
         (&["bench", "--json"], "--json"),
         (&["--json", "bench", "--keys", "7"], "--keys 7 --json"),

@@ -28,6 +28,7 @@ mod migration;
 mod read_storm;
 mod refusals;
 mod sentinel;
+mod shared_checks;
 mod slots;
 mod stalls;
 #[cfg(feature = "tls")]

@@ -1,4 +1,4 @@
-//! Pairs of acquire and release, for counting instructions: `scripts/instructions.sh`
+//! Repeats one call, for counting instructions: `scripts/instructions.sh`
 //! runs it under callgrind.
 //!
 //! ```sh
@@ -10,45 +10,69 @@
 
 use std::time::{Duration, Instant};
 
-use ringlock_bench::{Fault, arguments, cost};
+use clap::Parser;
+use ringlock_bench::Fault;
+use ringlock_bench::cost::{self, Call};
+use ringlock_bench::servers::Server;
 use tokio::runtime::Builder;
 
-fn main() -> Result<(), Fault> {
-    let [workers, retain, counts @ ..] = arguments::parse([
-        (
-            "workers",
-            "Worker threads; 0 for a single-threaded runtime",
-            0.0,
-            0.0,
-        ),
-        ("retain", "Lease retention in seconds", 0.0, 0.0),
-        ("nodes", "Number of nodes", 1.0, 1.0),
-        ("replicas", "Replicas per key", 1.0, 1.0),
-        ("tasks", "Concurrent tasks", 256.0, 4.0),
-        ("pairs", "Pairs per task", 1000.0, 5.0),
-    ]);
-    let runtime = match workers as usize {
-        0 => Builder::new_current_thread().enable_all().build()?,
-        workers => {
-            let mut several = Builder::new_multi_thread();
-            several.worker_threads(workers).enable_all().build()?
-        }
-    };
-    runtime.block_on(measure(
-        counts.map(|count| count as usize),
-        Duration::from_secs_f64(retain),
-    ))
+#[derive(Parser)]
+struct Options {
+    /// The call to repeat.
+    #[arg(long, value_enum, default_value = "acquire")]
+    call: Call,
+    /// Worker threads; 0 for a single-threaded runtime.
+    #[arg(long, default_value = "0")]
+    workers: usize,
+    /// Lease retention in seconds.
+    #[arg(long, default_value = "0")]
+    retain: f64,
+    /// Number of nodes.
+    #[arg(long, default_value = "1")]
+    nodes: usize,
+    /// Replicas per key.
+    #[arg(long, default_value = "1")]
+    replicas: usize,
+    /// Concurrent tasks.
+    #[arg(long, default_value = "256")]
+    tasks: usize,
+    /// Calls per task. [default: 1000]
+    #[arg(long)]
+    pairs: Option<usize>,
+    /// Passed by cargo for a measurement.
+    #[arg(long, hide = true)]
+    bench: bool,
 }
 
-async fn measure(
-    [nodes, replicas, tasks, pairs]: [usize; 4],
-    retain: Duration,
-) -> Result<(), Fault> {
-    let (_servers, router) = cost::start_retaining(nodes, replicas, retain).await?;
+fn main() -> Result<(), Fault> {
+    let options = Options::parse();
+    let runtime = match options.workers {
+        0 => Builder::new_current_thread().enable_all().build()?,
+        workers => Builder::new_multi_thread()
+            .worker_threads(workers)
+            .enable_all()
+            .build()?,
+    };
+    runtime.block_on(measure(options))
+}
+
+async fn measure(options: Options) -> Result<(), Fault> {
+    let Options {
+        call,
+        nodes,
+        replicas,
+        tasks,
+        ..
+    } = options;
+    let times = options
+        .pairs
+        .unwrap_or(if options.bench { 1000 } else { 5 });
+    let retain = Duration::try_from_secs_f64(options.retain)?;
+    let (servers, router) = cost::start_retaining(nodes, replicas, retain).await?;
     let begin = Instant::now();
-    cost::pairs(&router, tasks, pairs).await?;
-    let (pairs, took) = (tasks * pairs, begin.elapsed());
-    let each = took.as_secs_f64() * 1e6 / pairs as f64;
-    println!("{pairs} pairs of {tasks} tasks, one each {each:.2} us");
-    Ok(())
+    cost::repeat(call, &router, &servers[0], tasks, times).await?;
+    let calls = tasks * times;
+    let each = begin.elapsed().as_secs_f64() * 1e6 / calls as f64;
+    println!("{calls} calls by {tasks} tasks, one every {each:.2} us");
+    servers.into_iter().try_for_each(Server::shut_down)
 }

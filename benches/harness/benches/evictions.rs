@@ -11,68 +11,49 @@
 #![allow(clippy::print_stdout, reason = "it reports")]
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use redis::{Client, Connection, InfoDict, cmd};
-use ringlock::{Init, Router};
+use redis::cmd;
+use ringlock_bench::contenders::routed::run_turn;
+use ringlock_bench::keys::KeySpace;
+use ringlock_bench::load::Load;
+use ringlock_bench::probe::Probe;
 use ringlock_bench::servers::Server;
-use ringlock_bench::{Fault, arguments};
-use tokio::task::JoinSet;
+use ringlock_bench::statistics::{median, ratios};
+use ringlock_bench::{Fault, Table, arguments, cluster};
 
 const POLICIES: [&str; 2] = ["noeviction", "volatile-lru"];
 
 /// Returns the pairs of acquire and release per second, where each task has its own key.
 async fn round(url: &str, tasks: usize, duration: Duration) -> Result<f64, Fault> {
-    let router = Router::builder()
-        .node("a", url)
-        .init(Init::Now)
-        .connect()
-        .await?;
-    let begin = Instant::now();
-    let mut lockers = JoinSet::new();
-    for task in 0..tasks {
-        let (router, key) = (router.clone(), format!("key/{task}"));
-        lockers.spawn(async move {
-            let mut pairs = 0_u32;
-            while begin.elapsed() < duration {
-                router.acquire(&key).await?.release().await?;
-                pairs += 1;
-            }
-            Ok::<_, ringlock::Error>(pairs)
-        });
+    let router = cluster::builder([url.to_owned()]).connect().await?;
+    let keys = Arc::new(KeySpace::new("key/", tasks, 0.0));
+    let turn = run_turn(&router, &keys, &Load::closed(tasks, duration)).await?;
+    match turn.first_failure {
+        Some(error) => Err(error.into()),
+        None => Ok(turn.pairs_per_second()),
     }
-    let mut pairs = 0;
-    while let Some(done) = lockers.join_next().await {
-        pairs += done??;
-    }
-    Ok(f64::from(pairs) / begin.elapsed().as_secs_f64())
-}
-
-fn info_calls(admin: &mut Connection) -> Result<u64, Fault> {
-    let stats: InfoDict = cmd("INFO").arg("commandstats").query(admin)?;
-    let line: String = stats.get("cmdstat_info").unwrap_or_default();
-    let calls = line.split(['=', ',']).nth(1).unwrap_or("0");
-    Ok(calls.parse()?)
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<ExitCode, Fault> {
     let [seconds, rounds] = arguments::parse([
-        ("seconds", "Length of a turn", 1.0, 0.2),
+        ("seconds", "Length of a turn", 2.0, 0.2),
         ("rounds", "Number of rounds", 5.0, 1.0),
     ]);
     let duration = Duration::from_secs_f64(seconds);
     let rounds = rounds as usize;
     let server = Server::start()?.ok_or("no redis-server is installed")?;
     let url = server.url();
-    let mut admin = Client::open(&*url)?.get_connection()?;
+    let mut admin = server.client()?;
+    let probe = Probe::connect(&url)?;
     cmd("CONFIG")
         .arg(&["SET", "maxmemory", "1gb"])
         .exec(&mut admin)?;
-    println!("median of {rounds} rounds, pairs of acquire and release per second\n");
-    println!(
-        "{:>6}{:>14}{:>14}{:>8}",
-        "tasks", POLICIES[0], POLICIES[1], "ratio"
+    let mut table = Table::new(
+        format!("Pairs per second, median of {rounds} rounds"),
+        "tasks, noeviction, volatile-lru, ratio (higher is better)",
     );
     let mut checks = [0; 2];
     for tasks in [1, 16, 256] {
@@ -82,19 +63,15 @@ async fn main() -> Result<ExitCode, Fault> {
                 cmd("CONFIG")
                     .arg(&["SET", "maxmemory-policy", policy])
                     .exec(&mut admin)?;
-                let before = info_calls(&mut admin)?;
+                let before = probe.info()?.calls("info");
                 rates[index].push(round(&url, tasks, duration).await?);
-                checks[index] += info_calls(&mut admin)? - before;
+                checks[index] += probe.info()?.calls("info") - before;
             }
         }
-        let [plain, checked] = rates.map(|mut rates| {
-            rates.sort_by(f64::total_cmp);
-            rates[rates.len() / 2]
-        });
-        println!(
-            "{tasks:>6}{plain:>14.0}{checked:>14.0}{:>8.2}",
-            checked / plain
-        );
+        let ratio = median(&ratios(&rates[1], &rates[0]));
+        let [plain, checked] = rates.map(|rates| format!("{:.0}", median(&rates)));
+        table.add([tasks.to_string(), plain, checked, format!("{ratio:.2}")]);
     }
+    print!("{table}");
     Ok(arguments::verdict(checks[1] > 2 * checks[0]))
 }

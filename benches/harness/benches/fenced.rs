@@ -19,7 +19,8 @@ use redis::{Client, RedisResult, pipe};
 use ringlock::Fence;
 use ringlock::redis::{Fenced, is_late};
 use ringlock_bench::servers::Server;
-use ringlock_bench::{Fault, arguments};
+use ringlock_bench::statistics::median;
+use ringlock_bench::{Fault, Table, arguments};
 use tokio::task::JoinSet;
 
 #[derive(Clone, Copy, Debug)]
@@ -101,12 +102,11 @@ async fn main() -> Result<ExitCode, Fault> {
         WriteMode::FencedPipeline(second),
         WriteMode::FencedTransaction(second),
     ];
-    println!(
-        "median of {rounds} rounds, microseconds per write, and the ratio to a plain transaction\n"
-    );
-    println!(
-        "{:>6}{:>12}{:>13}{:>20}{:>20}",
-        "tasks", "pipeline", "transaction", "fenced pipeline", "fenced transaction"
+    let mut table = Table::new(
+        format!(
+            "Microseconds per write (against a transaction; lower is better), median of {rounds} rounds"
+        ),
+        "tasks, pipeline, transaction, fenced pipeline, fenced transaction",
     );
     for tasks in [1, 16, 256] {
         let mut took = ways.map(|_| Vec::new());
@@ -117,13 +117,17 @@ async fn main() -> Result<ExitCode, Fault> {
                 took.push(round(&data, way, tasks, writes).await?);
             }
         }
-        let [plain, atomic, fenced, both] = took.map(|mut took| {
-            took.sort_by(f64::total_cmp);
-            took[took.len() / 2]
-        });
+        let [plain, atomic, fenced, both] = took.map(|took| median(&took));
         let [fenced, both] = [fenced, both].map(|took| format!("{took:.1} ({:.2})", took / atomic));
-        println!("{tasks:>6}{plain:>12.1}{atomic:>13.1}{fenced:>20}{both:>20}");
+        table.add([
+            tasks.to_string(),
+            format!("{plain:.1}"),
+            format!("{atomic:.1}"),
+            fenced,
+            both,
+        ]);
     }
+    print!("{table}");
     let mut is_refused = true;
     for way in [
         WriteMode::FencedPipeline(first),

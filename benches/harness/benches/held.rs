@@ -4,6 +4,7 @@
 //! ```sh
 //! cargo bench --bench held                                   # 100,000 leases of 10 s
 //! cargo bench --bench held -- --leases 1000000 --ttl 60      # two minutes
+//! cargo bench --bench held -- --growth 0.1                   # as many as the machine can keep
 //! ```
 //!
 //! The leases are kept alive for longer than their ttl; at the end every one must
@@ -28,7 +29,7 @@ use ringlock::{Guard, Router};
 use ringlock_bench::probe::{Info, Probe};
 use ringlock_bench::resources::cpu_time;
 use ringlock_bench::servers::Server;
-use ringlock_bench::{arguments, cluster};
+use ringlock_bench::{Table, arguments, cluster};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 #[global_allocator]
@@ -39,6 +40,9 @@ const NODES: usize = 3;
 /// The most keys that one call takes.
 const CALL: usize = 16_384;
 
+/// Ends the growth, at about 3 GB.
+const MAX_LEASES: usize = 5_000_000;
+
 struct Plan {
     leases: usize,
     waiters: usize,
@@ -48,10 +52,16 @@ struct Plan {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let [seconds, leases, waiters] = arguments::parse([
+    let [seconds, leases, waiters, growth] = arguments::parse([
         ("ttl", "Lease TTL in seconds", 10.0, 1.0),
         ("leases", "Leases to keep alive", 100_000.0, 1_000.0),
         ("waiters", "Number of waiters", 10_000.0, 100.0),
+        (
+            "growth",
+            "Add this share of leases per step, until one is lost",
+            0.0,
+            0.0,
+        ),
     ]);
     let plan = Plan {
         leases: leases as usize,
@@ -65,6 +75,9 @@ async fn main() {
     let builder = cluster::builder(servers.iter().map(Server::socket_url))
         .configure(|config| config.router.max_ttl = config.router.max_ttl.max(plan.ttl));
     let router = builder.connect().await.unwrap();
+    if growth > 0.0 {
+        return saturate(&plan, growth, &router).await;
+    }
     hold(&plan, &probes, &router).await;
     wait(&plan, &router).await;
 }
@@ -142,6 +155,54 @@ async fn hold(plan: &Plan, probes: &[Probe], router: &Router) {
         probes.iter().map(count).sum::<usize>(),
         0,
         "entries after release"
+    );
+}
+
+/// Adds leases in steps, and reports the last step in which all of them outlived their TTL.
+async fn saturate(plan: &Plan, growth: f64, router: &Router) {
+    let mut table = Table::new(
+        format!("Leases of {:?} on {NODES} nodes", plan.ttl),
+        "leases, lost or refused, renewals/s, heap bytes each",
+    );
+    let region = Region::new(ALLOCATOR);
+    let mut chunks: Vec<Vec<Guard>> = Vec::new();
+    let (mut kept, mut wanted) = (0, plan.leases);
+    while wanted <= MAX_LEASES {
+        println!("holding {wanted} leases");
+        for first in (kept..wanted).step_by(CALL) {
+            let keys = (first..wanted.min(first + CALL)).map(|key| format!("lock:{key:08}"));
+            let results = router.acquire_many(keys).ttl(plan.ttl).keep_alive().await;
+            let mut guards: Vec<_> = results
+                .into_iter()
+                .filter_map(|(_, guard)| guard.ok())
+                .collect();
+            guards.shrink_to_fit();
+            chunks.push(guards);
+        }
+        let extended = router.stats().extended;
+        tokio::time::sleep(plan.watched).await;
+        let rate = (router.stats().extended - extended) as f64 / plan.watched.as_secs_f64();
+        let valid = chunks
+            .iter()
+            .flatten()
+            .filter(|guard| guard.loss().is_none())
+            .count();
+        let change = region.change();
+        let bytes = change
+            .bytes_allocated
+            .saturating_sub(change.bytes_deallocated)
+            / wanted;
+        table.add([wanted, wanted - valid, rate as usize, bytes].map(|figure| figure.to_string()));
+        if valid < wanted {
+            break;
+        }
+        kept = wanted;
+        wanted += (wanted as f64 * growth).ceil().max(1.0) as usize;
+    }
+    println!("{table}\nkept without a loss: {kept}");
+    assert!(
+        kept > 0,
+        "leases were lost in the first step: lower --leases"
     );
 }
 

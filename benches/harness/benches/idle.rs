@@ -37,8 +37,8 @@ fn calls(servers: &[Server]) -> BTreeMap<String, u64> {
         let Ok(info) = Probe::connect(&server.url()).and_then(|probe| probe.info()) else {
             continue;
         };
-        let own = [("info".to_owned(), info.calls("info"))];
-        for (command, calls) in info.all_calls().into_iter().chain(own) {
+
+        for (command, calls) in info.all_calls() {
             *all.entry(command).or_default() += calls;
         }
     }

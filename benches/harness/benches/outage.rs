@@ -20,14 +20,17 @@
 )]
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use ringlock::Router;
+use ringlock_bench::contenders::routed::run_turn;
+use ringlock_bench::keys::KeySpace;
+use ringlock_bench::load::Load;
+
 use ringlock_bench::proxy::{self, Proxy};
 use ringlock_bench::servers::Server;
 use ringlock_bench::statistics::percentile;
-use ringlock_bench::{arguments, cluster};
-use tokio::task::JoinSet;
+use ringlock_bench::{Table, arguments, cluster};
 
 const NODES: usize = 5;
 const TASKS: usize = 16;
@@ -48,57 +51,8 @@ enum NodeFault {
     Slow,
 }
 
-/// The tasks' results.
-#[derive(Debug, Default)]
-struct Seen {
-    /// How long until a lock was granted.
-    had: Vec<Duration>,
-    refused: usize,
-    latest: Duration,
-}
-
-async fn work(router: &Router, span: Duration) -> Seen {
-    let end = Instant::now() + span;
-    let mut tasks = JoinSet::new();
-    for task in 0..TASKS {
-        let router = router.clone();
-        tasks.spawn(async move {
-            let (mut seen, mut turn) = (Seen::default(), 0);
-            while Instant::now() < end {
-                turn += 1;
-                let start = Instant::now();
-                let acquired = router
-                    .acquire(format!("{task}-{turn}"))
-                    .wait(ACQUIRE_TIMEOUT)
-                    .await;
-                let took = start.elapsed();
-                match acquired {
-                    Ok(guard) => {
-                        seen.had.push(took);
-                        // A majority has replied; the releases on the other
-                        // nodes continue.
-                        let _ = guard.release().await;
-                    }
-                    Err(_) => {
-                        seen.refused += 1;
-                        seen.latest = seen.latest.max(took.saturating_sub(ACQUIRE_TIMEOUT));
-                    }
-                }
-            }
-            seen
-        });
-    }
-    let mut all = Seen::default();
-    for seen in tasks.join_all().await {
-        all.had.extend(seen.had);
-        all.refused += seen.refused;
-        all.latest = all.latest.max(seen.latest);
-    }
-    all
-}
-
 /// One scene; false if it fails.
-async fn scene(node_fault: NodeFault, count: usize, span: Duration) -> bool {
+async fn scene(node_fault: NodeFault, count: usize, span: Duration, table: &mut Table) -> bool {
     let mut servers = Server::start_all(NODES).expect("servers");
     let slow = if node_fault == NodeFault::Slow {
         count
@@ -115,7 +69,9 @@ async fn scene(node_fault: NodeFault, count: usize, span: Duration) -> bool {
     let proxies: Vec<Proxy> = servers.iter().take(slow).map(before).collect();
     let direct = servers.iter().skip(slow).map(Server::socket_url);
     let urls = proxies.iter().map(Proxy::url).chain(direct);
-    let builder = cluster::builder(urls).replicas(NODES);
+    let builder = cluster::builder(urls)
+        .replicas(NODES)
+        .configure(|config| config.router.wait = ACQUIRE_TIMEOUT);
     let router = builder.connect().await.expect("a router");
     drop(router.try_acquire("first").await.expect("a lease"));
     for server in servers.iter_mut().take(count) {
@@ -125,20 +81,23 @@ async fn scene(node_fault: NodeFault, count: usize, span: Duration) -> bool {
             NodeFault::Slow => {}
         }
     }
-    let mut seen = work(&router, span).await;
-    let total = seen.had.len() + seen.refused;
-    let share = seen.had.len() as f64 / total.max(1) as f64;
-    let [p50, p95] = [0.5, 0.95].map(|share| percentile(&mut seen.had, share));
-    println!(
-        "{count} {:<8} {:>8} {:>8.2} % {:>9.2} {:>9.2} {:>9} {:>11.1}",
-        format!("{node_fault:?}").to_lowercase(),
-        total,
-        100.0 * share,
-        1e3 * p50.as_secs_f64(),
-        1e3 * p95.as_secs_f64(),
-        seen.refused,
-        1e3 * seen.latest.as_secs_f64(),
-    );
+    let keys = Arc::new(KeySpace::new("key-", 100_000, 0.0));
+    let load = Load {
+        warm_up: Duration::ZERO,
+        ..Load::closed(TASKS, span)
+    };
+    let turn = run_turn(&router, &keys, &load).await.expect("a turn");
+    let mut waits: Vec<_> = turn.latencies().collect();
+    let late = turn.longest_failure.saturating_sub(ACQUIRE_TIMEOUT);
+    let [p50, p95] = [0.5, 0.95].map(|share| format!("{:.2?}", percentile(&mut waits, share)));
+    table.add([
+        format!("{count} {node_fault:?}").to_lowercase(),
+        turn.pairs().to_string(),
+        p50,
+        p95,
+        turn.failures.to_string(),
+        format!("{late:.1?}"),
+    ]);
     if node_fault == NodeFault::Stalled {
         for server in servers.iter().take(count) {
             server.thaw().expect("SIGCONT");
@@ -146,11 +105,11 @@ async fn scene(node_fault: NodeFault, count: usize, span: Duration) -> bool {
     }
     let is_minority = count <= NODES / 2;
     let expected = match node_fault {
-        NodeFault::Slow => seen.refused == 0,
-        _ if is_minority => seen.refused == 0,
-        _ => seen.had.is_empty(),
+        NodeFault::Slow => turn.failures == 0,
+        _ if is_minority => turn.failures == 0,
+        _ => turn.pairs() + turn.unreleased == 0,
     };
-    expected && total > 0 && seen.latest <= LATE_MARGIN
+    expected && turn.pairs() + turn.failures > 0 && late <= LATE_MARGIN
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -161,18 +120,18 @@ async fn main() -> ExitCode {
     } else {
         Duration::from_millis(300)
     };
-    println!("{NODES} nodes, {NODES} replicas, {TASKS} tasks, wait {ACQUIRE_TIMEOUT:?}");
-    println!(
-        "{:<10} {:>8} {:>10} {:>9} {:>9} {:>9} {:>11}",
-        "", "calls", "had", "p50 ms", "p95 ms", "refused", "latest ms"
+    let mut table = Table::new(
+        format!("{NODES} nodes, {NODES} replicas, {TASKS} tasks, wait {ACQUIRE_TIMEOUT:?}"),
+        "nodes out, granted, wait p50, wait p95, refused, latest error",
     );
     let mut is_good = true;
     for node_fault in [NodeFault::Down, NodeFault::Stalled, NodeFault::Slow] {
         for count in 0..=3 {
             if count > 0 || node_fault == NodeFault::Down {
-                is_good &= scene(node_fault, count, span).await;
+                is_good &= scene(node_fault, count, span, &mut table).await;
             }
         }
     }
+    print!("{table}");
     arguments::verdict(is_good)
 }

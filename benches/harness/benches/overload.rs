@@ -28,6 +28,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use ringlock::{Guard, Router};
+use ringlock_bench::contenders::routed::run_turn;
+use ringlock_bench::keys::KeySpace;
+use ringlock_bench::load::Load;
 use ringlock_bench::proxy::{self, Proxy};
 use ringlock_bench::resources::memory;
 use ringlock_bench::servers::Server;
@@ -198,22 +201,15 @@ impl Drop for Keep {
 
 /// Lets [`BUSY`] tasks take locks for `span`; returns the locks per second and
 /// the median wait.
-async fn busy(router: &Router, span: Duration, keys: &Arc<AtomicU64>) -> (f64, Duration) {
-    let (tally, end) = (Arc::new(Tally::default()), Instant::now() + span);
-    let mut tasks = JoinSet::new();
-    for _ in 0..BUSY {
-        let (router, tally, keys) = (router.clone(), Arc::clone(&tally), Arc::clone(keys));
-        tasks.spawn(async move {
-            while Instant::now() < end {
-                let key = keys.fetch_add(1, Ordering::Relaxed);
-                tally.call(&router, key).await;
-            }
-        });
-    }
-    tasks.join_all().await;
-    let rate = tally.served.load(Ordering::Relaxed) as f64 / span.as_secs_f64();
-    let p50 = percentile(&mut tally.waits.lock(), 0.5);
-    (rate, p50)
+async fn busy(router: &Router, span: Duration) -> (f64, Duration) {
+    let keys = Arc::new(KeySpace::new("calm-", 100_000, 0.0));
+    let turn = run_turn(router, &keys, &Load::closed(BUSY, span))
+        .await
+        .expect("a turn");
+    (
+        turn.pairs_per_second(),
+        percentile(&mut Vec::from_iter(turn.latencies()), 0.5),
+    )
 }
 
 /// Callers that come at `rate` for `span` and then stop; returns the peak of
@@ -284,7 +280,7 @@ async fn main() -> ExitCode {
     let keys = Arc::new(AtomicU64::new(0));
     let keep = Keep::hold(&router, plan.leases).await;
 
-    let (capacity, usual) = busy(&router, plan.span / 2, &keys).await;
+    let (capacity, usual) = busy(&router, plan.span / 2).await;
     let (renewals, calm) = keep.renewals();
     println!(
         "{NODES} nodes, n = {}, {} bytes/s each; {} leases kept alive, ttl {TTL:?}",

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::Router;
 use ringlock_bench::servers::Server;
-use ringlock_bench::{arguments, cluster};
+use ringlock_bench::{Table, arguments, cluster};
 use tokio::task::JoinSet;
 
 /// Nodes, how many of them die, and replicas of each key.
@@ -116,20 +116,27 @@ async fn main() -> ExitCode {
     // Longer than the defaults of max_ttl and view_lease together.
     let [seconds] = arguments::parse([("seconds", "Length of each case", 50.0, 1.0)]);
     let span = Duration::from_secs_f64(seconds);
-    println!(
-        "{:<8} {:>8} {:>10} {:>10}",
-        "dead", "replicas", "killed s", "silent s"
+    let mut table = Table::new(
+        "Longest wait for a surviving key, in seconds",
+        "dead, replicas, killed, silent",
     );
     let mut is_good = true;
     for shape @ (nodes, dead, replicas) in CLUSTERS {
+        println!("measuring {dead} of {nodes} nodes dead, replicas = {replicas}");
         let (killed, silent) = tokio::join!(
             scene(shape, FailureMode::Killed, span),
             scene(shape, FailureMode::Silent, span)
         );
         let of = format!("{dead} of {nodes}");
         let [killed, silent] = [killed, silent].map(|longest| longest.as_secs_f64());
-        println!("{of:<8} {replicas:>8} {killed:>10.2} {silent:>10.2}");
+        table.add([
+            of,
+            replicas.to_string(),
+            format!("{killed:.2}"),
+            format!("{silent:.2}"),
+        ]);
         is_good &= killed.max(silent) < span.as_secs_f64() / 2.0;
     }
+    print!("{table}");
     arguments::verdict(is_good)
 }

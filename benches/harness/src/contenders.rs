@@ -7,7 +7,8 @@ pub(crate) mod foreign;
 pub(crate) mod in_process;
 pub(crate) mod one_thread;
 pub mod retrying;
-pub(crate) mod routed;
+pub mod routed;
+pub mod rslock;
 pub(crate) mod scripted;
 pub(crate) mod signal;
 
@@ -17,12 +18,12 @@ use redis::io::tcp::TcpSettings;
 use crate::Fault;
 
 /// The report's note on the contenders' settings.
-pub(crate) const POLICY: &str = "All contenders use TCP_NODELAY, a TTL of 10 s and the same task \
+pub(crate) const POLICY: &str = "All contenders use TCP_NODELAY, the same TTL and the same task \
     counts. Other settings, including retry delays, are each library's defaults. If a library does \
     not wait for a held lock, the benchmark retries after a random delay whose maximum is a tenth \
     of the wait so far, clamped to 2 to 200 ms.";
 
-/// TTL of every contender's locks, in milliseconds: longer than any turn.
+/// The default TTL of every contender's locks, in milliseconds.
 pub const TTL_MS: u64 = 10_000;
 
 /// Creates a `redis` client with TCP_NODELAY, which is off by default.

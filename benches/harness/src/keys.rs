@@ -22,6 +22,8 @@ struct Zipf {
     exponent: f64,
     /// The area under the envelope curve.
     area: f64,
+    /// The probability of the first key.
+    hottest_share: f64,
 }
 
 /// A task's index and the total number of tasks.
@@ -43,8 +45,7 @@ impl KeySpace {
         }
     }
 
-    /// Switches to a Zipf distribution, in which all lanes draw from all keys. The exponent must be
-    /// positive and not 1.
+    /// Switches to a Zipf distribution, in which all lanes draw from all keys.
     pub(crate) fn skewed(self, exponent: f64) -> Self {
         let zipf = Some(Zipf::new(self.len(), exponent));
         Self { zipf, ..self }
@@ -53,6 +54,17 @@ impl KeySpace {
     /// Returns the Zipf exponent, if the keys are skewed.
     pub(crate) fn exponent(&self) -> Option<f64> {
         Some(self.zipf?.exponent)
+    }
+
+    /// Returns the share of the draws that go to the most contended key, or 0 if `tasks` share no key.
+    pub(crate) fn hottest_share(&self, tasks: usize) -> f64 {
+        match self.zipf {
+            Some(zipf) => zipf.hottest_share,
+            None if self.len() < tasks => {
+                self.hot_share + (1.0 - self.hot_share) / self.len() as f64
+            }
+            None => self.hot_share,
+        }
     }
 
     /// Returns the common prefix of the keys.
@@ -88,13 +100,24 @@ impl KeySpace {
 
 impl Zipf {
     fn new(len: usize, exponent: f64) -> Self {
+        // The formulas divide by `1 - exponent`.
+        let exponent = if (exponent - 1.0).abs() < 1e-6 {
+            1.0 - 1e-6
+        } else {
+            exponent
+        };
+        let weights = (1..=len).map(|rank| (rank as f64).powf(-exponent));
         let area = ((len as f64).powf(1.0 - exponent) - exponent) / (1.0 - exponent);
-        Self { exponent, area }
+        Self {
+            exponent,
+            area,
+            hottest_share: weights.sum::<f64>().recip(),
+        }
     }
 
     /// Draws a key index.
     fn draw(self, random: &mut impl Rng, len: usize) -> usize {
-        let Self { exponent, area } = self;
+        let Self { exponent, area, .. } = self;
         loop {
             // The envelope is 1 up to x = 1, and x^-exponent after that.
             let below = random.random_range(0.0..area);

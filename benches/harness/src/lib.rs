@@ -1,8 +1,8 @@
 //! The benchmark harness. It compares sharded mode, quorum mode and other libraries in one run. The
 //! `ringlock-bench` binary and the `modes` benchmark both run it; `modes` adds the libraries that
-//! need extra dependencies. The standalone benchmarks reuse its servers, proxy and statistics.
+//! need extra dependencies. The standalone benchmarks reuse its servers, load loops and tables.
 //!
-//! A *scene* is one comparison. Its *contenders* each run for one short *turn* per *round*, under a
+//! A *scene* is one comparison. Its *contenders* each run for one *turn* per *round*, under a
 //! [`load`] of *pairs*: one acquire and its release. The `checker` verifies each turn, `control`
 //! runs show that the checker can fail, and `report` formats the results.
 
@@ -15,10 +15,12 @@
 pub mod arguments;
 pub mod cgroup;
 mod checker;
+mod cleanup;
 pub mod cluster;
 pub mod contenders;
 mod control;
 pub mod cost;
+pub mod deployment;
 pub mod keys;
 pub mod load;
 mod monitor;
@@ -36,16 +38,19 @@ mod scenes;
 pub mod servers;
 mod stage;
 pub mod statistics;
+mod steady;
 mod waiter_group;
 mod worker;
 mod workloads;
 
 use std::io::IsTerminal as _;
-use std::path::Path;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use ringlock::Config;
+use tokio::signal::unix::{SignalKind, signal};
 
 pub use checker::Faults;
 use contenders::POLICY;
@@ -53,9 +58,11 @@ use contenders::foreign::SEMAPHORE;
 use options::{Effort, Options};
 use peers::Peer;
 pub use program::{run_bench, run_program};
-use report::{Machine, Report};
-pub use ringlock_test_support::proxy;
-use run::Run;
+use report::Report;
+use report::machine::Machine;
+pub use report::table::Table;
+pub use ringlock_servers::proxy;
+use run::{Run, Workload};
 use stage::Stage;
 
 /// An error that is shown to the user.
@@ -89,6 +96,8 @@ impl Outcome {
 /// Runs the benchmark on a new runtime and prints the results as tables or as JSON.
 fn bench(
     options: &Options,
+    config: Config,
+    workload: Workload,
     effort: Effort,
     peers: &'static [Peer],
     is_json: bool,
@@ -101,18 +110,32 @@ fn bench(
             builder
         }
     };
-    if effort == Effort::Quick {
-        eprintln!("a quick run of all scenes takes one to two minutes");
+    let unwritable = |error| format!("cannot write to {}: {error}", options.out.display());
+    std::fs::create_dir_all(&options.out)
+        .and_then(|()| tempfile::tempfile_in(&options.out))
+        .map_err(unwritable)?;
+    if effort == Effort::Full && options.only.is_empty() {
+        eprintln!(
+            "All scenes take about an hour. --quick compares the two modes in three minutes."
+        );
     }
+    let keys = options.keys.unwrap_or(effort.keys());
+    let mut stage = Stage::new(config, options.delay, keys, options.hot_share)?;
     let runtime = builder.enable_all().build()?;
-    let report = runtime.block_on(play(options, effort, peers))?;
+    let report = runtime.block_on(unless_interrupted(play(
+        options, &mut stage, workload, effort, peers,
+    )));
     // Threads that wait for input would delay the shutdown.
-    runtime.shutdown_timeout(Duration::from_millis(100));
+    runtime.shutdown_timeout(Duration::from_secs(2));
+    if let Err(fault) = stage.clear() {
+        eprintln!("warning: {fault}");
+    }
+    let report = report?;
     report.write(&options.out)?;
     if is_json {
         println!("{}", report.json()?);
     } else {
-        report.print();
+        print!("{}", report.text(options.quick && options.only.is_empty()));
         println!("report: {}", options.out.join("report.html").display());
     }
     let faults = &report.faults;
@@ -135,12 +158,30 @@ fn bench(
     Ok(outcome)
 }
 
-async fn play(options: &Options, effort: Effort, peers: &'static [Peer]) -> Result<Report, Fault> {
+/// Ends `work` at a signal, so that the run's keys and servers are still removed.
+async fn unless_interrupted<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        result = work => return result,
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    Err("the run was interrupted".into())
+}
+
+async fn play(
+    options: &Options,
+    stage: &mut Stage,
+    workload: Workload,
+    effort: Effort,
+    peers: &'static [Peer],
+) -> Result<Report, Fault> {
     let plan = options.plan(effort);
-    let keys = options.keys.unwrap_or(effort.keys());
-    let stage = Stage::new(&options.nodes, options.delay, keys, options.hot_share)?;
+
     let progress = progress();
     let mut run = Run {
+        workload,
         plan,
         tasks: options.tasks(effort),
         rates: options.rates(effort),
@@ -150,7 +191,7 @@ async fn play(options: &Options, effort: Effort, peers: &'static [Peer]) -> Resu
         server_cpu: options.server_cpu,
         uses_cgroups: !options.no_cgroups,
         is_full: effort == Effort::Full,
-        report: Report::new(machine(options, &stage)?, plan),
+        report: Report::new(Machine::describe(stage, options.workers)?, plan),
         stage,
         peers,
         progress: progress.clone(),
@@ -168,14 +209,14 @@ async fn play(options: &Options, effort: Effort, peers: &'static [Peer]) -> Resu
     if cfg!(debug_assertions) {
         run.note("THIS IS A DEBUG BUILD: ringlock is many times slower than in a release build.");
     }
-    if peers.is_empty() {
-        run.note("comparisons with other libraries are part of `cargo bench --bench modes` only");
+    if run.stage.has_user_servers() {
+        run.note("Server CPU, commands and bytes include those of the servers' other clients.");
     }
     for scene in options.scenes() {
         (scene.play)(&mut run).await?;
     }
     progress.finish_and_clear();
-    run.stage.clear()?;
+
     Ok(run.report)
 }
 
@@ -211,70 +252,9 @@ fn print_progress(progress: &ProgressBar) {
     }
 }
 
-fn machine(options: &Options, stage: &Stage) -> Result<Machine, Fault> {
-    let mut versions = Vec::new();
-    for probe in stage.probes(usize::MAX) {
-        let version = probe.version()?;
-        if !versions.contains(&version) {
-            versions.push(version);
-        }
-    }
-    let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let processor = cpuinfo
-        .lines()
-        .find_map(|line| line.strip_prefix("model name")?.split_once(": "))
-        .map_or("unknown CPU", |(_, name)| name);
-    Ok(Machine {
-        date: humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string(),
-        cores: std::thread::available_parallelism()?.get(),
-        processor: processor.to_owned(),
-        servers: if stage.is_in_memory() {
-            "NODES IN MEMORY".into()
-        } else {
-            format!("{} x {}", stage.nodes.len(), versions.join(", "))
-        },
-        runtime: match options.workers {
-            0 => "tokio current_thread".into(),
-            workers => format!("tokio with {workers} workers"),
-        },
-        command: command(),
-        version: env!("CARGO_PKG_VERSION"),
-    })
-}
-
-/// Returns the command line without the program's directory and without credentials.
-fn command() -> String {
-    let mut arguments: Vec<String> = std::env::args().collect();
-    if let Some(program) = arguments.first_mut() {
-        let name = Path::new(program.as_str()).file_name();
-        *program = name.map_or_else(String::new, |name| name.to_string_lossy().into_owned());
-    }
-    without_logins(&arguments.join(" "))
-}
-
-/// Removes the credentials from every URL in `text`.
-fn without_logins(text: &str) -> String {
-    let mut parts = text.split("://");
-    let mut clean = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let end = part.find([',', ' ', '/']).unwrap_or(part.len());
-        let host = part[..end].rfind('@').map_or(0, |at| at + 1);
-        clean += "://";
-        clean += &part[host..];
-    }
-    clean
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_report_reports_no_password() {
-        let line = "bench --nodes redis://u:p@a:1/2,rediss://:p@b,redis://c --out x@y";
-        let clean = "bench --nodes redis://a:1/2,rediss://b,redis://c --out x@y";
-        assert_eq!(without_logins(line), clean);
-    }
 
     #[test]
     fn any_fault_is_an_error_of_the_run() {

@@ -2,6 +2,7 @@
 //! results.
 
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -13,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::checker::{Checker, Faults, Grant};
 use super::keys::{KeySpace, Lane};
-use super::resources::{nanos, now};
+use super::resources::{cpu_time, nanos, now};
 use crate::Fault;
 
 /// A lock implementation under test.
@@ -38,6 +39,57 @@ pub trait Locker: Clone + Send + Sync + 'static {
         &self,
         lease: Self::Lease,
     ) -> impl Future<Output = Result<ReleaseOutcome, Fault>> + Send;
+
+    /// Runs one pair. A library that has a single call for this uses that call.
+    fn with_lock(
+        &self,
+        task: usize,
+        key: usize,
+        section: CriticalSection<'_>,
+    ) -> impl Future<Output = Result<ReleaseOutcome, Fault>> + Send {
+        async move {
+            let lease = self.acquire(task, key).await?;
+            section.run(Self::fence(&lease)).await;
+            self.release(lease).await
+        }
+    }
+}
+
+/// The work under one lock, which records when the lock was held.
+#[derive(Debug)]
+pub struct CriticalSection<'a> {
+    holder: u32,
+    key: u32,
+    asked: u64,
+    hold: Duration,
+    record: &'a mut Option<Grant>,
+}
+
+impl CriticalSection<'_> {
+    /// Holds a lock that was just granted with `fence`.
+    pub async fn run(self, fence: Option<u64>) {
+        let from = now();
+        let grant = self.record.insert(Grant {
+            holder: self.holder,
+            key: self.key,
+            was_late: false,
+            fence: fence.and_then(NonZeroU64::new),
+            asked: self.asked,
+            from,
+            to: from,
+            done: u64::MAX,
+        });
+        if self.hold.is_zero() {
+            return;
+        }
+        // An exact hold would count as the client's CPU time. A timer adds up to a millisecond.
+        if self.hold >= Duration::from_millis(1) {
+            tokio::time::sleep(self.hold).await;
+        } else {
+            hold(self.hold).await;
+        }
+        grant.to = now();
+    }
 }
 
 /// The result of a release.
@@ -68,6 +120,20 @@ pub struct Load {
     pub limit: Option<Duration>,
 }
 
+impl Load {
+    /// Returns a closed loop without holds.
+    pub fn closed(tasks: usize, span: Duration) -> Self {
+        Self {
+            tasks,
+            hold: Duration::ZERO,
+            warm_up: span / 4,
+            span,
+            pace: Pace::Closed,
+            limit: None,
+        }
+    }
+}
+
 /// When a task begins its next pair of acquire and release.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
@@ -96,30 +162,45 @@ pub struct Turn {
     pub prepared: u64,
     /// The number of pairs that failed.
     pub failures: u64,
+    /// How many of those failed after their grant.
+    pub unreleased: u64,
     /// The error of the first failed pair.
     pub first_failure: Option<String>,
-    /// The CPU time of the external process that ran the turn, if any.
+    /// How long the slowest failed pair took.
+    pub longest_failure: Duration,
+    /// The client's CPU time for all pairs, if the contender measures it.
     pub cpu_time: Option<Duration>,
-    warm_up: Duration,
-    span: Duration,
+    /// The start of the turn, as a time of [`now`], if the contender records it.
+    pub(crate) begin: u64,
+    /// The measured part of the turn.
+    pub(crate) window: Range<Duration>,
+    hold: Duration,
 }
 
 impl Turn {
     /// Creates empty results for a turn under `load`.
     pub fn new(load: &Load) -> Self {
         Self {
-            warm_up: load.warm_up,
-            span: load.span,
+            window: load.warm_up..load.warm_up + load.span,
+            hold: load.hold,
             ..Self::default()
         }
     }
 
-    /// Pairs per second that finished between the warm-up and the end.
+    /// Returns the pairs per second between the warm-up and the end. Tasks with long holds finish in
+    /// waves, so a pair counts by the part of its hold that falls into that time.
     pub fn pairs_per_second(&self) -> f64 {
-        let counted = self.warm_up..self.warm_up + self.span;
-        let samples = self.samples.iter();
-        let done = samples.filter(|sample| counted.contains(&sample.done));
-        done.count() as f64 / self.span.as_secs_f64()
+        let Range { start, end } = self.window;
+        let share = |&Sample { done, .. }| {
+            if self.hold.is_zero() {
+                return f64::from(u8::from(self.window.contains(&done)));
+            }
+            let from = done.saturating_sub(self.hold).max(start);
+            done.min(end)
+                .saturating_sub(from)
+                .div_duration_f64(self.hold)
+        };
+        self.samples.iter().map(share).sum::<f64>() / (end - start).as_secs_f64()
     }
 
     /// The number of all pairs that succeeded.
@@ -130,13 +211,14 @@ impl Turn {
     /// Returns the acquire latencies after the warm-up. Pairs that finished after the end of the
     /// turn are included, because they are the slowest.
     pub fn latencies(&self) -> impl Iterator<Item = Duration> {
-        let after = |sample: &&Sample| sample.done >= self.warm_up;
+        let after = |sample: &&Sample| sample.done >= self.window.start;
         let samples = self.samples.iter().filter(after);
         samples.map(|sample| sample.acquire)
     }
 
     /// Counts the pairs of `history`; the recorded part began at `begin`.
     fn count(&mut self, history: &[Grant], begin: u64) {
+        self.begin = begin;
         for grant in history {
             match grant.done.checked_sub(begin) {
                 // Include pairs that started earlier, or the longest waits would be lost.
@@ -160,6 +242,11 @@ pub trait Contender: Send + Sync {
 
     /// Returns the safety violations so far.
     fn faults(&self) -> Faults;
+
+    /// Returns the share of the draws that go to the most contended key, or 0 without contention.
+    fn hottest_share(&self, _tasks: usize) -> f64 {
+        0.0
+    }
 
     /// Returns the grants per node. `owners` maps each key to its node.
     fn grants(&self, _owners: &[u8]) -> Vec<u64> {
@@ -186,6 +273,7 @@ impl<L: Locker> Checked<L> {
     }
 
     async fn run(&self, load: &Load) -> Result<Turn, Fault> {
+        let cpu_before = cpu_time();
         let schedule = Arc::new(Schedule::new(load));
         let mut tasks = JoinSet::new();
         for index in 0..load.tasks {
@@ -208,15 +296,18 @@ impl<L: Locker> Checked<L> {
             std::thread::spawn(move || schedule.announce());
         }
         let mut turn = Turn::new(load);
+        let logs = tasks.join_all().await;
+        turn.cpu_time = Some(cpu_time() - cpu_before);
         let (mut done, mut unreleased) = (Vec::new(), Vec::new());
-        while let Some(log) = tasks.join_next().await {
-            let log = log?;
+        for log in logs {
+            turn.longest_failure = turn.longest_failure.max(log.longest_failure);
             done.extend(log.done);
             unreleased.extend(log.unreleased);
             turn.failures += log.failures;
             turn.first_failure = turn.first_failure.take().or(log.first_failure);
         }
         turn.count(&done, schedule.begin.get().copied().unwrap_or(u64::MAX));
+        turn.unreleased = unreleased.len() as u64;
         done.extend(unreleased);
         self.checker.check(&mut done);
         Ok(turn)
@@ -232,6 +323,10 @@ impl<L: Locker> Contender for Checked<L> {
         self.checker.faults()
     }
 
+    fn hottest_share(&self, tasks: usize) -> f64 {
+        self.keys.hottest_share(tasks)
+    }
+
     fn grants(&self, owners: &[u8]) -> Vec<u64> {
         self.checker.grants(owners)
     }
@@ -240,6 +335,9 @@ impl<L: Locker> Contender for Checked<L> {
 /// How long a turn waits for every task to finish its first pair. After that, measurement starts
 /// even if some tasks are starved.
 const PREPARATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long after its end an overloaded open loop still starts pairs.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// When the pairs of a turn begin. Times are those of [`now`].
 #[derive(Debug)]
@@ -301,8 +399,9 @@ impl Schedule {
         self.due.acquire().await.ok()?.forget();
         let index = self.next.fetch_add(1, Relaxed);
         let intended = begin? + nanos(Duration::from_secs_f64(index as f64 / rate));
-        // Every pair scheduled within the turn runs, however late.
-        is_in_time(intended).then_some(intended)
+        // Pairs that were scheduled within the turn still run after it: they are the slowest.
+        (is_in_time(intended) && is_in_time(now.saturating_sub(nanos(BACKLOG_TIMEOUT))))
+            .then_some(intended)
     }
 
     /// Announces each pair of an open loop when it is due.
@@ -347,6 +446,7 @@ struct Log {
     open: Option<Grant>,
     /// Granted locks whose release was not answered.
     unreleased: Vec<Grant>,
+    longest_failure: Duration,
     failures: u64,
     first_failure: Option<String>,
 }
@@ -373,6 +473,9 @@ impl<L: Locker> LoadTask<L> {
             }
             if let Err(fault) = &paired {
                 log.failures += 1;
+                log.longest_failure = log
+                    .longest_failure
+                    .max(Duration::from_nanos(now().saturating_sub(asked)));
                 log.first_failure.get_or_insert_with(|| fault.to_string());
                 log.unreleased.extend(log.open.take());
                 // A dead node fails immediately, so pause to avoid a retry storm.
@@ -391,23 +494,14 @@ impl<L: Locker> LoadTask<L> {
     }
 
     async fn pair(&self, key: usize, asked: u64, log: &mut Log) -> Result<ReleaseOutcome, Fault> {
-        let lease = self.locker.acquire(self.lane.index, key).await?;
-        let from = now();
-        let open = log.open.insert(Grant {
+        let section = CriticalSection {
             holder: self.lane.index as u32,
             key: key as u32,
-            was_late: false,
-            fence: L::fence(&lease).and_then(NonZeroU64::new),
             asked,
-            from,
-            to: from,
-            done: u64::MAX,
-        });
-        if !self.hold.is_zero() {
-            hold(self.hold).await;
-            open.to = now();
-        }
-        self.locker.release(lease).await
+            hold: self.hold,
+            record: &mut log.open,
+        };
+        self.locker.with_lock(self.lane.index, key, section).await
     }
 }
 
@@ -493,6 +587,20 @@ mod tests {
         let runtime = { runtime }.enable_all().build().unwrap();
         let turn = runtime.block_on(checked.turn(&load)).unwrap();
         (turn, checked.faults())
+    }
+
+    #[test]
+    fn waves_of_long_holds_give_their_true_rate() {
+        let hold = Duration::from_millis(300);
+        let mut turn = Turn::new(&Load {
+            hold,
+            ..Load::closed(1, Duration::from_secs(1))
+        });
+        turn.samples.extend((1..=5).map(|wave| Sample {
+            done: wave * hold,
+            acquire: Duration::ZERO,
+        }));
+        assert!((turn.pairs_per_second() - 1.0 / 0.3).abs() < 1e-9);
     }
 
     #[test]

@@ -58,9 +58,12 @@ impl Sent {
         let Some((client, command)) = client_and_command(line) else {
             return;
         };
+        let command = if line.contains("!i\"") {
+            "identity check".to_owned()
+        } else {
+            command
+        };
         match command.as_str() {
-            // The benchmark's own probe sends INFO.
-            "INFO" => return,
             "MULTI" => {
                 self.open.insert(client.to_owned());
             }

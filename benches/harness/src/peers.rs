@@ -1,11 +1,12 @@
-//! Other crates that are compared with ringlock. The `modes` benchmark supplies them, so that
-//! `ringlock-bench` does not depend on them.
+//! Other crates that are compared with ringlock. The `modes` benchmark supplies all but rslock, so
+//! that `ringlock-bench` does not depend on them.
 
 use std::sync::Arc;
 
 use crate::Fault;
 use crate::contenders::bare::Owners;
 use crate::contenders::fleet::Fleet;
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Boxed, Checked, Contender, Locker, ReleaseOutcome};
 
@@ -37,7 +38,7 @@ pub enum Kind {
 /// The nodes and keys that a contender uses.
 #[derive(Clone, Debug)]
 pub struct Site {
-    urls: Vec<String>,
+    deployment: Deployment,
     layout: Layout,
     keys: Arc<KeySpace>,
 }
@@ -48,42 +49,62 @@ enum Layout {
     Together,
     /// One client per node, chosen by key.
     Sharded(Owners),
-    /// One client per URL, chosen by task.
-    Fleet,
+    /// This many clients for all nodes, chosen by task.
+    Fleet(usize),
 }
 
 impl Site {
     /// One node, or a quorum of several.
-    pub(crate) fn together(urls: Vec<String>, keys: Arc<KeySpace>) -> Self {
+    pub(crate) fn together(deployment: Deployment, keys: Arc<KeySpace>) -> Self {
         let layout = Layout::Together;
-        Self { urls, layout, keys }
+        Self {
+            deployment,
+            layout,
+            keys,
+        }
     }
 
     /// Several nodes, each with its own part of the keys.
-    pub(crate) fn sharded(urls: Vec<String>, owners: Owners, keys: Arc<KeySpace>) -> Self {
+    pub(crate) fn sharded(deployment: Deployment, owners: Owners, keys: Arc<KeySpace>) -> Self {
         let layout = Layout::Sharded(owners);
-        Self { urls, layout, keys }
+        Self {
+            deployment,
+            layout,
+            keys,
+        }
     }
 
-    /// One node with many independent clients.
-    pub(crate) fn fleet(url: String, clients: usize, keys: Arc<KeySpace>) -> Self {
-        let (urls, layout) = (vec![url; clients], Layout::Fleet);
-        Self { urls, layout, keys }
+    /// One node or a quorum, with many independent clients.
+    pub(crate) fn fleet(deployment: Deployment, clients: usize, keys: Arc<KeySpace>) -> Self {
+        let layout = Layout::Fleet(clients);
+        Self {
+            deployment,
+            layout,
+            keys,
+        }
     }
 
     /// Builds a contender, calling `connect` once for each client that this site needs.
     pub async fn contender<L: Locker>(
         self,
-        connect: impl AsyncFn(Vec<String>, Arc<KeySpace>) -> Result<L, Fault>,
+        connect: impl AsyncFn(Deployment, Arc<KeySpace>) -> Result<L, Fault>,
     ) -> Result<Arc<dyn Contender>, Fault> {
-        let Self { urls, layout, keys } = self;
+        let Self {
+            deployment,
+            layout,
+            keys,
+        } = self;
         if let Layout::Together = layout {
-            let locker = connect(urls, Arc::clone(&keys)).await?;
+            let locker = connect(deployment, Arc::clone(&keys)).await?;
             return Ok(Arc::new(Checked::new(locker, keys)));
         }
         let mut lockers = Vec::new();
-        for url in urls {
-            lockers.push(connect(vec![url], Arc::clone(&keys)).await?);
+        let parts = match layout {
+            Layout::Fleet(clients) => vec![deployment; clients],
+            _ => deployment.split(),
+        };
+        for part in parts {
+            lockers.push(connect(part, Arc::clone(&keys)).await?);
         }
         if let Layout::Sharded(owners) = layout {
             let shards = lockers.into();

@@ -1,15 +1,22 @@
 //! Reads a server's statistics with INFO before and after a turn.
 
+mod connection;
+
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use ringlock::node::redis::RedisOptions;
+use ringlock::node::redis::inspect::Server;
 
+use self::connection::Connection;
 use crate::Fault;
 
 /// A connection to one node, for queries between the turns.
 pub struct Probe {
-    connection: Mutex<redis::Connection>,
+    connection: Connection,
+    /// How often this probe has sent INFO.
+    readings: AtomicU64,
 }
 
 impl std::fmt::Debug for Probe {
@@ -23,16 +30,19 @@ impl std::fmt::Debug for Probe {
 pub struct Info {
     fields: BTreeMap<String, String>,
     len: usize,
+    /// How often the probe had sent INFO before.
+    earlier_readings: u64,
 }
 
 impl Info {
-    fn parse(text: &str) -> Self {
+    fn parse(text: &str, earlier_readings: u64) -> Self {
         let pairs = text.lines().filter_map(|line| line.split_once(':'));
         Self {
             fields: pairs
                 .map(|(name, value)| (name.to_owned(), value.trim().to_owned()))
                 .collect(),
             len: text.len(),
+            earlier_readings,
         }
     }
 
@@ -44,16 +54,20 @@ impl Info {
 
     /// Returns the call count of `command`, including calls from scripts.
     pub fn calls(&self, command: &str) -> u64 {
-        let stats = self.fields.get(&format!("cmdstat_{command}"));
-        stats.map_or(0, |stats| calls(stats))
+        self.all_calls().get(command).copied().unwrap_or(0)
     }
 
-    /// Returns the call count of each command except INFO, which the probe itself sends.
+    /// Returns the call count of each command, without the probe's own INFO.
     pub fn all_calls(&self) -> BTreeMap<String, u64> {
         let fields = self.fields.iter();
         let commands = fields.filter_map(|(name, stats)| {
             let name = name.strip_prefix("cmdstat_")?;
-            (name != "info").then(|| (name.to_owned(), calls(stats)))
+            let own = if name == "info" {
+                self.earlier_readings
+            } else {
+                0
+            };
+            Some((name.to_owned(), calls(stats).saturating_sub(own)))
         });
         commands.collect()
     }
@@ -85,21 +99,39 @@ pub(crate) struct Work {
 impl Probe {
     /// Connects to the node at `url`.
     pub fn connect(url: &str) -> Result<Self, Fault> {
-        let connection = redis::Client::open(url)?.get_connection()?;
+        Self::open(Server::new(url, &RedisOptions::default())?)
+    }
+
+    pub(crate) fn open(server: Server) -> Result<Self, Fault> {
         Ok(Self {
-            connection: Mutex::new(connection),
+            connection: Connection::open(server)?,
+            readings: AtomicU64::new(0),
         })
+    }
+
+    /// Returns the server's URL for other clients, with the password.
+    pub(crate) fn direct_url(&self) -> Option<String> {
+        self.connection.direct_url.clone()
+    }
+
+    /// Sends a pipeline, and fails at its first error.
+    pub(crate) fn send(&self, commands: &[redis::Cmd]) -> Result<(), Fault> {
+        self.connection.send(commands).map(drop)
     }
 
     /// Sends one command and waits for its reply.
     pub fn query<T: redis::FromRedisValue>(&self, command: &redis::Cmd) -> Result<T, Fault> {
-        Ok(command.query(&mut *self.connection.lock())?)
+        let mut replies = self.connection.send(std::slice::from_ref(command))?;
+        Ok(redis::from_redis_value(replies.remove(0))?)
     }
 
     /// All sections of INFO.
     pub fn info(&self) -> Result<Info, Fault> {
         let text: String = self.query(redis::cmd("INFO").arg("all"))?;
-        Ok(Info::parse(&text))
+        Ok(Info::parse(
+            &text,
+            self.readings.fetch_add(1, Ordering::Relaxed),
+        ))
     }
 
     pub(crate) fn work(&self) -> Result<Work, Fault> {
@@ -125,10 +157,10 @@ impl Probe {
 
 impl Work {
     pub(crate) fn since(&self, before: &Self) -> Self {
-        let bytes = self.bytes - before.bytes;
+        let bytes = self.bytes.saturating_sub(before.bytes);
         Self {
             cpu: self.cpu.saturating_sub(before.cpu),
-            commands: self.commands - before.commands,
+            commands: self.commands.saturating_sub(before.commands),
             bytes: bytes.saturating_sub(before.own_bytes),
             own_bytes: 0,
         }
@@ -150,13 +182,14 @@ mod tests {
     fn figures_are_read_from_info() {
         let info = Info::parse(
             "# CPU\r\nused_cpu_sys:0.25\r\nused_cpu_user:1.5\r\n\
-             # Commandstats\r\ncmdstat_evalsha:calls=7,usec=19\r\n",
+             # Commandstats\r\ncmdstat_evalsha:calls=7,usec=19\r\ncmdstat_info:calls=5\r\n",
+            2,
         );
         assert_eq!(info.cpu_time(), 1.75);
         assert_eq!((info.calls("evalsha"), info.calls("get")), (7, 0));
         assert_eq!(
             info.all_calls(),
-            BTreeMap::from([("evalsha".to_owned(), 7)])
+            BTreeMap::from([("evalsha".to_owned(), 7), ("info".to_owned(), 3)])
         );
         assert_eq!(info.number("uptime_in_seconds"), 0.0);
     }

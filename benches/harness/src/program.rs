@@ -6,17 +6,21 @@ use std::process::ExitCode;
 use clap::Parser;
 use clap::error::ErrorKind;
 
+use crate::contenders::rslock::RSLOCK;
 use crate::{Effort, Fault, Options, Outcome, Peer, bench, worker};
 
 /// The exit code of a run that could not be completed.
 const FAILED: u8 = 3;
+
+/// The exit code of an invalid command line.
+const USAGE: u8 = 2;
 
 const EXIT_CODES: &str = "Exit codes:
   0  success
   1  holders overlapped, a fencing token was out of order, or a release was late
   2  invalid command line
   3  the run failed: a node is unreachable, a file cannot be written,
-     a control run found no overlap, a test of mutual exclusion had no grants";
+     a control run found no overlap, a turn had no grants, the run was interrupted";
 
 /// Benchmark sharded and quorum mode, on temporary local servers or on your own.
 #[derive(Debug, Parser)]
@@ -34,9 +38,9 @@ struct Cli {
     bench: bool,
 }
 
-/// Runs `ringlock-bench`, which includes no other lock libraries.
+/// Runs `ringlock-bench`, which compares ringlock with rslock only.
 pub fn run_program() -> ExitCode {
-    main(&[], true)
+    main(&[RSLOCK], true)
 }
 
 /// A bench target, with `peers` that are not part of the program. Without the
@@ -53,6 +57,8 @@ pub fn run_bench(peers: &'static [Peer]) -> ExitCode {
 }
 
 fn main(peers: &'static [Peer], is_program: bool) -> ExitCode {
+    // The `redis` crate panics if its dependencies enable no provider, or two.
+    let _ = rustls::crypto::ring::default_provider().install_default();
     if std::env::args_os()
         .nth(1)
         .is_some_and(|argument| argument == worker::ARGUMENT)
@@ -69,7 +75,15 @@ fn main(peers: &'static [Peer], is_program: bool) -> ExitCode {
         (true, true) => Effort::Quick,
         (true, false) => Effort::Full,
     };
-    let done = bench(&cli.options, effort, peers, cli.json);
+    let config = match cli.options.config() {
+        Ok(config) => config,
+        Err(fault) => return failed(&fault.to_string(), FAILED, cli.json),
+    };
+    let workload = match cli.options.workload(&config, effort) {
+        Ok(workload) => workload,
+        Err(fault) => return failed(&fault.to_string(), USAGE, cli.json),
+    };
+    let done = bench(&cli.options, config, workload, effort, peers, cli.json);
     done.map_or_else(
         |fault: Fault| failed(&fault.to_string(), FAILED, cli.json),
         Outcome::exit_code,
@@ -83,11 +97,18 @@ fn refuse(error: &clap::Error) -> ExitCode {
         error.kind(),
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
     );
-    if is_json && !is_answer {
-        let message = error.to_string();
-        return failed(message.trim().trim_start_matches("error: "), 2, true);
+    if is_answer {
+        error.exit()
     }
-    error.exit()
+    let mut message = error.to_string();
+    // A URL in the wrong place would be quoted with its password.
+    for argument in std::env::args_os() {
+        let argument = argument.to_string_lossy();
+        if argument.contains("://") {
+            message = message.replace(&*argument, "URL");
+        }
+    }
+    failed(message.trim().trim_start_matches("error: "), USAGE, is_json)
 }
 
 /// Prints an error to standard error and returns `exit_code`.

@@ -2,10 +2,12 @@
 
 pub(crate) mod comparison;
 mod html;
+pub(crate) mod machine;
 pub(crate) mod modes;
+pub(crate) mod overview;
 mod plots;
 pub(crate) mod scale;
-mod table;
+pub(crate) mod table;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -13,11 +15,14 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::checker::Faults;
+use super::contenders::POLICY;
 use super::control::Control;
 use super::rounds::{Measurement, Plan};
 use crate::Fault;
 use comparison::Comparison;
+use machine::Machine;
 use scale::Scale;
+use table::Table;
 
 /// The report warns if other programs use more than this share of the CPUs.
 const BUSY: f64 = 0.05;
@@ -27,6 +32,8 @@ const BUSY: f64 = 0.05;
 pub(crate) struct Report {
     pub(crate) machine: Machine,
     pub(crate) plan: Plan,
+    /// The workload of the scene `overview`, in words.
+    pub(crate) workload: Option<String>,
     pub(crate) scale: Option<Scale>,
     pub(crate) comparisons: Vec<Comparison>,
     pub(crate) faults: Faults,
@@ -41,18 +48,6 @@ pub(crate) struct Report {
     /// Contenders that renew the locks that they hold in the background.
     #[serde(skip)]
     pub(crate) renewing: Vec<&'static str>,
-}
-
-/// Where and how the run was measured.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Machine {
-    pub(crate) date: String,
-    pub(crate) cores: usize,
-    pub(crate) processor: String,
-    pub(crate) servers: String,
-    pub(crate) runtime: String,
-    pub(crate) command: String,
-    pub(crate) version: &'static str,
 }
 
 /// Handoff statistics of a hot key.
@@ -127,6 +122,7 @@ impl Report {
         Self {
             machine,
             plan,
+            workload: None,
             scale: None,
             comparisons: Vec::new(),
             faults: Faults::default(),
@@ -164,28 +160,69 @@ impl Report {
         }
     }
 
-    /// Prints the report as text.
-    pub(crate) fn print(&self) {
-        let machine = &self.machine;
-        println!(
-            "\n{} cores ({}), {}, {}",
-            machine.cores, machine.processor, machine.servers, machine.runtime
+    /// Returns the reasons to distrust some of the results.
+    fn warnings(&self) -> Vec<String> {
+        let doubts = self.measurements.iter().filter_map(|measured| {
+            let about = &measured.about;
+            Some(format!(
+                "{}: {} (nodes: {}, tasks: {}) {}",
+                about.scene,
+                about.contender,
+                about.nodes,
+                measured.tasks,
+                measured.doubt.as_ref()?
+            ))
+        });
+        let wide = self
+            .comparisons
+            .iter()
+            .any(|comparison| comparison.is_too_wide)
+            .then(|| comparison::TOO_WIDE.to_owned());
+        let scale = self.scale.as_ref().and_then(Scale::warning);
+        doubts
+            .chain(wide)
+            .chain(scale)
+            .chain(self.disturbance())
+            .collect()
+    }
+
+    /// Returns the report as text. The brief form leaves the details to the files.
+    pub(crate) fn text(&self, is_brief: bool) -> String {
+        let Machine {
+            cores,
+            processor,
+            servers,
+            runtime,
+            ..
+        } = &self.machine;
+        let mut text = format!("\n{cores} cores ({processor}), {servers}, {runtime}\n");
+        text.extend(self.workload.iter().map(|workload| format!("{workload}\n")));
+        text.extend(overview::tables(self).iter().map(Table::to_string));
+        let modes = modes::compared(self);
+        if is_brief {
+            text += &table::timelines(self).to_string();
+        } else {
+            text.extend(
+                self.scale
+                    .iter()
+                    .map(|scale| format!("{}{}\n", scale.table(), scale.caption())),
+            );
+            text.extend(modes.iter().map(|modes| modes.table.to_string()));
+            text.extend(table::details(self).iter().map(Table::to_string));
+        }
+        text.extend(table::comparisons(self).iter().map(Table::to_string));
+        text.extend(modes.iter().map(|modes| format!("\n{}\n", modes.answer)));
+        let notes = self
+            .notes
+            .iter()
+            .filter(|note| !is_brief || *note != POLICY);
+        text.extend(notes.map(|note| format!("note: {note}\n")));
+        text.extend(
+            self.warnings()
+                .iter()
+                .map(|warning| format!("warning: {warning}\n")),
         );
-        if let Some(scale) = &self.scale {
-            println!("{}{}", scale.table(), scale.caption());
-            if let Some(warning) = scale.warning() {
-                println!("warning: {warning}");
-            }
-        }
-        if let Some(modes) = modes::compared(self) {
-            print!("\n{}\n{}", modes.answer, modes.table);
-        }
-        for table in table::details(self).iter().chain(&table::comparisons(self)) {
-            print!("{table}");
-        }
-        for note in self.disturbance().iter().chain(&self.notes) {
-            println!("note: {note}");
-        }
+        text
     }
 
     pub(crate) fn json(&self) -> Result<String, Fault> {

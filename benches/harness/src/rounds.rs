@@ -1,4 +1,4 @@
-//! Interleaves contenders in short rounds. A shared machine's speed varies from second to second,
+//! Interleaves contenders in rounds. A shared machine's speed varies from second to second,
 //! so only adjacent measurements are comparable. Every ratio is the median of the per-round ratios.
 
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 
 use super::checker::Faults;
-use super::load::{Contender, Load, Turn};
+use super::load::{Contender, Load, Pace, Turn};
 use super::probe::{Probe, Work};
 use super::resources::{cpu_time, machine_time, nanos};
 use super::statistics::median;
-use crate::Fault;
+use crate::{Fault, steady};
 
 /// How long one contender's turn is, and how many turns it gets.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -70,7 +70,7 @@ pub(crate) struct Round {
     pub(crate) acquire_p99_us: f64,
     pub(crate) commands_per_pair: Option<f64>,
     pub(crate) bytes_per_pair: Option<f64>,
-    client_us_per_pair: f64,
+    pub(crate) client_us_per_pair: f64,
     pub(crate) server_us_per_pair: Option<f64>,
     failures: u64,
     /// The share of the machine's CPUs that other programs took.
@@ -87,6 +87,12 @@ pub(crate) struct Measurement {
     pub(crate) about: MeasurementId,
     pub(crate) tasks: usize,
     pub(crate) load: String,
+    /// Arrivals per second, in an open loop.
+    pub(crate) rate: Option<f64>,
+    /// The measured time of each turn.
+    pub(crate) turn_s: f64,
+    /// Why the throughput cannot be a steady rate.
+    pub(crate) doubt: Option<String>,
     pub(crate) pairs_per_s: f64,
     pub(crate) acquire_p50_us: f64,
     pub(crate) acquire_p99_us: f64,
@@ -100,6 +106,13 @@ pub(crate) struct Measurement {
     /// The latency distribution, as (microseconds, cumulative share).
     pub(crate) cdf: Vec<(f64, f64)>,
     pub(crate) rounds: Vec<Round>,
+}
+
+impl Measurement {
+    /// Returns the pairs per second of each round.
+    pub(crate) fn throughput(&self) -> Vec<f64> {
+        self.rounds.iter().map(|round| round.pairs_per_s).collect()
+    }
 }
 
 impl Entry {
@@ -133,28 +146,34 @@ impl Entry {
         let cpu = cpu_time();
         let (began, machine) = (Instant::now(), machine_time());
         let mut turn = self.contender.turn(&self.load).await?;
-        let cpu = cpu_time().saturating_sub(cpu);
-        let cpu = turn.cpu_time.unwrap_or(cpu);
+        let process_cpu = cpu_time().saturating_sub(cpu);
+        let cpu = turn.cpu_time.unwrap_or(process_cpu);
         let machine = machine.and_then(|before| Some(machine_time()?.saturating_sub(before)));
         let work = self.work()?.since(&before);
         let cores = std::thread::available_parallelism()?.get() as f64;
         let others = machine.map(|all| {
-            let others = all.saturating_sub(cpu + work.cpu);
+            let others = all.saturating_sub(cpu.max(process_cpu) + work.cpu);
             others.as_secs_f64() / began.elapsed().as_secs_f64() / cores
         });
         let is_served = !self.probes.is_empty();
         self.first_failure = self.first_failure.take().or(turn.first_failure.take());
+        if turn.pairs_per_second() == 0.0 {
+            let advice = self.first_failure.as_ref().map_or_else(
+                || "use a longer --turn".to_owned(),
+                |error| format!("first error: {error}"),
+            );
+            return Err(format!(
+                "no lock was acquired and released in a turn of {:?}; {advice}",
+                self.load.span
+            )
+            .into());
+        }
         self.rounds
             .push(Round::new(&turn, cpu, is_served.then_some(work), others)?);
         for latency in turn.latencies() {
             self.acquire.record(nanos(latency))?;
         }
         Ok(())
-    }
-
-    /// Whether any acquire succeeded after a warm-up.
-    pub(crate) fn has_grants(&self) -> bool {
-        !self.acquire.is_empty()
     }
 
     pub(crate) fn series(&self, of: impl Fn(&Round) -> f64) -> Vec<f64> {
@@ -180,6 +199,18 @@ impl Entry {
             about: self.about.clone(),
             tasks: self.load.tasks,
             load: self.load.to_string(),
+            rate: match self.load.pace {
+                Pace::Open(rate) => Some(rate),
+                Pace::Closed => None,
+            },
+            turn_s: self.load.span.as_secs_f64(),
+            doubt: steady::doubt(
+                of(|round| round.pairs_per_s),
+                self.rounds.len(),
+                &self.load,
+                self.contender.hottest_share(self.load.tasks),
+            )
+            .filter(|_| self.first_failure.is_none()),
             pairs_per_s: of(|round| round.pairs_per_s),
             acquire_p50_us: quantile(0.5),
             acquire_p99_us: quantile(0.99),
@@ -217,7 +248,10 @@ impl Round {
             commands_per_pair: work.as_ref().map(|work| work.commands as f64 / all),
             bytes_per_pair: work.as_ref().map(|work| work.bytes as f64 / all),
             client_us_per_pair: per_pair(cpu),
-            server_us_per_pair: work.map(|work| per_pair(work.cpu)),
+            // Some hosted servers report no CPU time.
+            server_us_per_pair: work
+                .map(|work| per_pair(work.cpu))
+                .filter(|&micros| micros > 0.0),
             failures: turn.failures,
             others,
         })

@@ -13,9 +13,31 @@ use crate::report::Report;
 use crate::report::comparison::Comparison;
 use crate::rounds::{Entry, MeasurementId, Plan, compete};
 use crate::stage::Stage;
+use crate::steady;
+
+/// The options that describe the user's workload in the scene `overview`.
+#[derive(Clone, Debug)]
+pub(crate) struct Workload {
+    /// Numbers of concurrent tasks, in ascending order.
+    pub(crate) tasks: Vec<usize>,
+    /// Arrivals per second. Empty if the scene chooses.
+    pub(crate) rates: Vec<f64>,
+    pub(crate) replicas: Option<usize>,
+    pub(crate) routers: usize,
+    pub(crate) zipf: Option<f64>,
+}
+
+impl Workload {
+    /// Returns the size of the quorum to measure on this many nodes, if any.
+    pub(crate) fn quorum(&self, nodes: usize) -> Option<usize> {
+        let largest = [5, 3].into_iter().find(|&replicas| replicas <= nodes);
+        self.replicas.or(largest).filter(|&replicas| replicas > 1)
+    }
+}
 
 /// State shared by all scenes of a run.
-pub(crate) struct Run {
+pub(crate) struct Run<'s> {
+    pub(crate) workload: Workload,
     pub(crate) plan: Plan,
     /// Numbers of concurrent tasks.
     pub(crate) tasks: Vec<usize>,
@@ -27,17 +49,17 @@ pub(crate) struct Run {
     /// Overrides `max_ttl` in the scenes that restart servers.
     pub(crate) max_ttl: Option<Duration>,
     /// Each server's share of one core in the `scale` scene.
-    pub(crate) server_cpu: f64,
+    pub(crate) server_cpu: Option<f64>,
     pub(crate) uses_cgroups: bool,
     /// Whether every size of cluster is measured.
     pub(crate) is_full: bool,
-    pub(crate) stage: Stage,
+    pub(crate) stage: &'s mut Stage,
     pub(crate) peers: &'static [Peer],
     pub(crate) report: Report,
     pub(crate) progress: ProgressBar,
 }
 
-impl Run {
+impl Run<'_> {
     pub(crate) fn load(&self, tasks: usize) -> Load {
         Load {
             tasks,
@@ -70,6 +92,7 @@ impl Run {
         contender: Arc<dyn Contender>,
     ) -> Result<Entry, Fault> {
         let probes = self.stage.probes(about.nodes);
+        let load = steady::lengthen(load, contender.hottest_share(load.tasks));
         Entry::new(about, load, contender, &probes)
     }
 
@@ -95,9 +118,7 @@ impl Run {
             return Ok(());
         }
         let name = format!("{}, {}", measured.about.scene, measured.about.contender);
-        if !measured.has_grants() {
-            return Err(format!("{name}: no lock was granted").into());
-        }
+
         self.progress.set_message(format!("{name}: control"));
         let before = measured.contender.faults();
         let control = Control::compare(measured, control(self).await?).await?;

@@ -2,16 +2,19 @@
 
 mod affine;
 mod delay;
+mod exclusion;
 mod fleet;
 mod foreign;
 mod hot;
 mod limits;
 mod loss;
 mod matrix;
+mod overview;
 mod processes;
 mod restarts;
 mod round_trips;
 mod scale;
+mod scope;
 mod shared;
 mod skew;
 mod starvation;
@@ -32,16 +35,22 @@ use crate::run::Run;
 pub(crate) struct Scene {
     pub(crate) name: &'static str,
     help: &'static str,
-    /// Whether the scene runs when `--only` is absent.
+    /// Whether the scene runs without `--only` and `--quick`.
     pub(crate) is_default: bool,
-    pub(crate) play: for<'r> fn(&'r mut Run) -> SceneFuture<'r>,
+    pub(crate) play: for<'r> fn(&'r mut Run<'_>) -> SceneFuture<'r>,
 }
 
 /// A running scene.
 pub(crate) type SceneFuture<'r> = Pin<Box<dyn Future<Output = Result<(), Fault>> + 'r>>;
 
 /// All scenes, in execution order.
-const SCENES: [Scene; 22] = [
+const SCENES: [Scene; 24] = [
+    Scene {
+        name: "overview",
+        help: "Your workload in sharded and quorum mode, beside rslock",
+        is_default: true,
+        play: |run| Box::pin(overview::overview(run)),
+    },
     Scene {
         name: "scale",
         help: "Sharded and quorum throughput on 1 to 10 CPU-limited nodes",
@@ -53,6 +62,12 @@ const SCENES: [Scene; 22] = [
         help: "Many keys on one node, compared with its ceiling and with peers",
         is_default: true,
         play: |run| Box::pin(throughput::one_node(run)),
+    },
+    Scene {
+        name: "scope",
+        help: "Client CPU time of scope against acquire",
+        is_default: true,
+        play: |run| Box::pin(scope::scope(run)),
     },
     Scene {
         name: "five-nodes",
@@ -68,7 +83,7 @@ const SCENES: [Scene; 22] = [
     },
     Scene {
         name: "fleet",
-        help: "Server CPU time and bytes per lock with 200 routers at 1 ms round trip",
+        help: "Server CPU time and bytes per lock with 200 routers",
         is_default: true,
         play: |run| Box::pin(fleet::fleet(run)),
     },

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use ringlock_test_support::process::{ServerProcess, free_port};
-use ringlock_test_support::server::{connect, url_of};
+use ringlock_servers::process::{ServerProcess, free_port};
+use ringlock_servers::{connect, url_of};
 
 use crate::Fault;
 
@@ -79,6 +79,16 @@ impl Server {
     /// Opens a plain client connection.
     pub fn client(&self) -> Result<redis::Connection, Fault> {
         Ok(connect(&self.socket())?)
+    }
+
+    /// Lets the server exit by itself, so that a profiler around it can write its results.
+    pub fn shut_down(mut self) -> Result<(), Fault> {
+        // The reply is the end of the connection.
+        let _ = redis::cmd("SHUTDOWN")
+            .arg("NOSAVE")
+            .exec(&mut self.client()?);
+        self.process.wait();
+        Ok(())
     }
 
     /// Sends SIGKILL, to simulate the loss of a node.

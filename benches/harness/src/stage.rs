@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use ringlock::Config;
+use ringlock::node::redis::inspect;
 
 use super::contenders::bare::{Bare, Owners};
 use super::contenders::fleet::ROUTERS;
@@ -15,18 +17,24 @@ use super::load::{Checked, Contender};
 use super::probe::Probe;
 use super::proxy::{self, Proxy};
 use super::servers::Server;
-use crate::Fault;
+use crate::deployment::Deployment;
+use crate::{Fault, cleanup};
+
+/// How many servers the benchmark starts if the user names none.
+pub(crate) const LOCAL_NODES: usize = 5;
 
 /// The nodes that the contenders share.
 pub(crate) struct Stage {
     pub(crate) nodes: Vec<StageNode>,
+    deployment: Deployment,
     /// Empty for in-memory nodes and for nodes that the user named.
     servers: Vec<Server>,
     pub(crate) keys: usize,
     pub(crate) hot_share: f64,
     /// Distinguishes this run's state from any other's.
     tag: String,
-    namespaces: Mutex<Vec<String>>,
+    /// The number of unique namespaces so far.
+    namespaces: AtomicUsize,
     routed: BTreeMap<(usize, usize), (Routed, Arc<dyn Contender>)>,
     bare: BTreeMap<usize, Arc<dyn Contender>>,
     /// The proxies that implement `--delay`.
@@ -35,69 +43,72 @@ pub(crate) struct Stage {
 
 /// One node, and how the bench itself reaches it.
 pub(crate) struct StageNode {
-    pub(crate) url: String,
-    /// `host:port`, if it can be reached without a login.
+    /// `host:port`, if it can be reached without a login, in database 0.
     pub(crate) address: Option<String>,
     /// `None` for a node in memory.
     pub(crate) probe: Option<Arc<Probe>>,
 }
 
 impl Stage {
-    /// Uses `nodes` if given. Otherwise starts servers, or falls back to in-memory nodes if no
-    /// server is installed.
+    /// Uses the nodes of `config` if it has any. Otherwise starts servers, or falls back to in-memory
+    /// nodes if no server is installed.
     pub(crate) fn new(
-        nodes: &[String],
+        mut config: Config,
         delay: Duration,
         keys: usize,
         hot_share: f64,
     ) -> Result<Self, Fault> {
-        const NODES: usize = 5;
         let mut servers = Vec::new();
-        let mut urls = nodes.to_vec();
-        if urls.is_empty() {
-            while servers.len() < NODES
+        if config.nodes.is_empty() {
+            while servers.len() < LOCAL_NODES
                 && let Some(server) = Server::start()?
             {
                 servers.push(server);
             }
-            urls = servers.iter().map(Server::url).collect();
-        }
-        let mut proxies = Vec::new();
-        let mut stage_nodes = Vec::new();
-        for (index, url) in urls.into_iter().enumerate() {
-            // Identify the node by position, because its URL may contain a password.
-            let probe = Probe::connect(&url)
-                .map_err(|fault| format!("node {} of {}: {fault}", index + 1, nodes.len()))?;
-            let mut node = StageNode {
-                probe: Some(Arc::new(probe)),
-                address: plain_address(&url),
-                url,
+            let url = |index| {
+                servers
+                    .get(index)
+                    .map_or_else(|| "memory://".into(), Server::url)
             };
-            if !delay.is_zero() {
-                let address = node.address.as_deref();
+            config.nodes = Deployment::from_urls((0..LOCAL_NODES).map(url))
+                .config
+                .nodes;
+        }
+        let tag = cleanup::new_tag();
+        let (mut nodes, mut direct_urls, mut proxies) = (Vec::new(), Vec::new(), Vec::new());
+        for index in 0..config.nodes.len() {
+            let probe = probe(&config, index, &tag).map_err(|fault| {
+                format!("node {} of {}: {fault}", index + 1, config.nodes.len())
+            })?;
+            let mut url = probe.as_ref().and_then(Probe::direct_url);
+            if probe.is_some() && !delay.is_zero() {
+                let address = url.as_deref().and_then(plain_address);
                 let address = address.ok_or("--delay needs nodes of the form redis://host:port")?;
-                let proxy = Proxy::tcp(address, proxy::Mode::Slow(delay))?;
-                node.url = proxy.url();
-                node.address = Some(proxy.address());
+                let proxy = Proxy::tcp(&address, proxy::Mode::Slow(delay))?;
+                url = url.map(|url| url.replacen(&address, &proxy.address(), 1));
+                config.nodes[index].url = url.clone().unwrap_or_default();
                 proxies.push(proxy);
             }
-            stage_nodes.push(node);
-        }
-        if stage_nodes.is_empty() {
-            let in_memory = |_| StageNode {
-                url: "memory://".into(),
-                address: None,
-                probe: None,
-            };
-            stage_nodes = (0..NODES).map(in_memory).collect();
+            nodes.push(StageNode {
+                address: url
+                    .as_deref()
+                    .filter(|url| url.ends_with("/0"))
+                    .and_then(plain_address),
+                probe: probe.map(Arc::new),
+            });
+            direct_urls.push(url);
         }
         Ok(Self {
-            nodes: stage_nodes,
+            nodes,
+            deployment: Deployment {
+                config,
+                direct_urls,
+            },
             servers,
             keys,
             hot_share,
-            tag: format!("bench-{:08x}", rand::random::<u32>()),
-            namespaces: Mutex::new(vec![]),
+            tag,
+            namespaces: AtomicUsize::new(0),
             routed: BTreeMap::new(),
             bare: BTreeMap::new(),
             _proxies: proxies,
@@ -113,10 +124,13 @@ impl Stage {
         !self.servers.is_empty()
     }
 
-    /// URLs of the first `n` nodes.
-    pub(crate) fn urls(&self, n: usize) -> Vec<String> {
-        let urls = self.nodes.iter().map(|node| node.url.clone());
-        urls.take(n).collect()
+    pub(crate) fn has_user_servers(&self) -> bool {
+        !self.owns_servers() && !self.is_in_memory()
+    }
+
+    /// Returns at most the first `n` nodes.
+    pub(crate) fn deployment(&self, n: usize) -> Deployment {
+        self.deployment.slice(0..n.min(self.nodes.len()))
     }
 
     pub(crate) fn probes(&self, n: usize) -> Vec<Arc<Probe>> {
@@ -144,16 +158,14 @@ impl Stage {
         KeySpace::new(&prefix, self.keys, hot_share)
     }
 
-    /// Returns this run's namespace for the given name, and registers it for cleanup.
+    /// Returns this run's namespace for the given name.
     pub(crate) fn namespace(&self, of: &str) -> String {
-        let namespace = format!("{}-{of}", self.tag);
-        self.namespaces.lock().push(namespace.clone());
-        namespace
+        format!("{}-{of}", self.tag)
     }
 
     /// Returns a new, unique namespace.
     pub(crate) fn own_namespace(&self, of: &str) -> String {
-        let before = self.namespaces.lock().len();
+        let before = self.namespaces.fetch_add(1, Ordering::Relaxed);
         self.namespace(&format!("{of}-{before}"))
     }
 
@@ -179,7 +191,7 @@ impl Stage {
         let name = format!("{nodes}n{replicas}r");
         let keys = self.lock_keys();
         let namespace = self.namespace(&name);
-        let routed = Routed::connect(&self.urls(nodes), replicas, &namespace, &keys).await?;
+        let routed = Routed::connect(&self.deployment(nodes), replicas, &namespace, &keys).await?;
         let contender: Arc<dyn Contender> = Arc::new(Checked::new(routed.clone(), keys));
         let made = (routed, contender);
         self.routed.insert((nodes, replicas), made.clone());
@@ -198,7 +210,7 @@ impl Stage {
         } else {
             None
         };
-        let bare = Bare::connect(&self.urls(nodes), owners, Arc::clone(&keys)).await?;
+        let bare = Bare::connect(&self.deployment(nodes), owners, Arc::clone(&keys)).await?;
         let contender: Arc<dyn Contender> = Arc::new(Checked::new(bare, keys));
         self.bare.insert(nodes, Arc::clone(&contender));
         Ok(contender)
@@ -211,19 +223,29 @@ impl Stage {
         (0..self.keys).map(owner).collect()
     }
 
-    /// Deletes the clusters' state from the nodes. Lock keys are already released or expire soon.
+    /// Deletes the run's keys from the user's servers. The run's runtime must have stopped.
     pub(crate) fn clear(&self) -> Result<(), Fault> {
-        let namespaces = self.namespaces.lock();
-        let state = |namespace: &String| ["id", "m", "c"].map(|key| format!("{namespace}!{key}"));
-        let state: Vec<String> = namespaces.iter().flat_map(state).collect();
-        if state.is_empty() {
-            return Ok(());
+        let mut result = Ok(());
+        if self.has_user_servers() {
+            for (index, probe) in self.probes(usize::MAX).iter().enumerate() {
+                if let Err(fault) = cleanup::remove_keys(probe, &self.tag) {
+                    let (node, tag) = (index + 1, &self.tag);
+                    result = Err(format!("node {node} may still have keys with {tag} in their names, which are safe to delete: {fault}").into());
+                }
+            }
         }
-        for probe in self.nodes.iter().filter_map(|node| node.probe.as_ref()) {
-            let _: u64 = probe.query(redis::cmd("DEL").arg(&state))?;
-        }
-        Ok(())
+        result
     }
+}
+
+/// Connects to the node at `index`, unless it is in memory.
+fn probe(config: &Config, index: usize, tag: &str) -> Result<Option<Probe>, Fault> {
+    let Some(server) = inspect::Server::from_config(config, &config.nodes[index])? else {
+        return Ok(None);
+    };
+    let probe = Probe::open(server)?;
+    cleanup::check_rights(&probe, tag)?;
+    Ok(Some(probe))
 }
 
 /// `host:port` of a URL without a login.

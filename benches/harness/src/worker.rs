@@ -4,6 +4,7 @@ use std::io::{BufRead, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlock::TlsConfig;
 use serde::{Deserialize, Serialize};
 
 use super::contenders::routed::Routed;
@@ -13,6 +14,7 @@ use super::load::Locker;
 use super::process::Process;
 use super::waiter_group::{Log, WaiterGroup, gather};
 use crate::Fault;
+use crate::deployment::Deployment;
 
 /// The argument that starts a worker. The task arrives on standard input, because its URL may
 /// contain a password and command lines are public.
@@ -23,6 +25,7 @@ pub(crate) const ARGUMENT: &str = "bench-worker";
 pub(crate) struct Task {
     pub(crate) protocol: Protocol,
     pub(crate) url: String,
+    pub(crate) tls: TlsConfig,
     pub(crate) namespace: String,
     pub(crate) first: usize,
     pub(crate) waiters: usize,
@@ -47,6 +50,8 @@ pub(crate) fn run() -> Result<(), Fault> {
     let mut task = String::new();
     std::io::stdin().read_line(&mut task)?;
     let task: Task = serde_json::from_str(&task)?;
+    let mut deployment = Deployment::from_urls([task.url.clone()]);
+    deployment.config.tls = task.tls.clone();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -54,12 +59,12 @@ pub(crate) fn run() -> Result<(), Fault> {
         match task.protocol {
             Protocol::Ringlock => {
                 let keys = Arc::new(KeySpace::new("hot:", 1, 0.0));
-                let urls = std::slice::from_ref(&task.url);
-                let routed = Routed::connect(urls, 1, &task.namespace, &keys).await?;
+
+                let routed = Routed::connect(&deployment, 1, &task.namespace, &keys).await?;
                 serve(&routed, &task).await
             }
             Protocol::SignalList => {
-                let list = SignalList::connect(&task.url, &task.namespace, task.waiters).await?;
+                let list = SignalList::connect(&deployment, &task.namespace, task.waiters).await?;
                 serve(&list, &task).await
             }
         }

@@ -85,6 +85,12 @@ impl View {
         self.next.as_ref().map(|next| &next.layout.topology)
     }
 
+    /// Returns the topology that remains once a change in progress has finished.
+    #[doc(hidden)]
+    pub fn target(&self) -> &Topology {
+        self.next().unwrap_or(self.topology())
+    }
+
     /// Returns the nodes of both topologies: those of the old one, then those that are
     /// only in the new one.
     pub fn members(&self) -> impl ExactSizeIterator<Item = &Node> {

@@ -100,7 +100,7 @@ pub(crate) async fn run(
             let view = router.view();
             // URLs have no settings, so assume that the routers' files matched the cluster.
             let configured = if config.has_only_seeds() {
-                before.next().unwrap_or(before.topology()).clone()
+                before.target().clone()
             } else {
                 key_prefix::adopted(&config, view.topology()).layout()
             };

@@ -30,7 +30,7 @@ pub(crate) struct SourceOptions {
     /// are given, ringlock looks for ringlock.toml in the current directory, ~/.config/ringlock and
     /// /etc/ringlock.
     #[arg(long, global = true, value_name = "FILE")]
-    config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
 
     /// Node URLs to use instead of a configuration file; can also be set with RINGLOCK_NODES.
     #[arg(long = "nodes", global = true, value_name = "URL,URL,…")]
@@ -296,7 +296,7 @@ fn config_from_view(
     reports: &[ServerReport<'_>],
     view: &View,
 ) -> Config {
-    let topology = view.next().unwrap_or(view.topology());
+    let topology = view.target();
     let mut others: Vec<(&NodeConfig, &Node)> = config.nodes.iter().zip(seeds).collect();
     let members = topology.nodes.iter().map(|member| {
         let nonce = view.index_of(&member.name).map(|index| view.nonce(index));

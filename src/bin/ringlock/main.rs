@@ -97,7 +97,7 @@ fn main() -> ExitCode {
         notices::suppress();
     }
     let done = match cli.command {
-        Command::Bench(options) => bench::run::<Cli>(&options, cli.source.urls, output),
+        Command::Bench(options) => bench::run::<Cli>(&options, cli.source, output),
         Command::Completions(options) => completions::run::<Cli>(options, output),
         Command::Man(options) => man::run::<Cli>(&options, output),
         Command::ExecSupervisor(options) => exec::supervisor::run(&options).map_err(Failure::from),

@@ -24,6 +24,7 @@ use crate::proto::node::message::{
     FenceCounterId, NodeError, NodeErrorKind, NodeStatus, Reply, ViewId,
 };
 
+mod direct;
 mod facts;
 
 mod pulse;

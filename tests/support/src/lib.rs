@@ -16,8 +16,6 @@ pub mod fake;
 pub mod fork;
 pub mod node;
 mod polling;
-pub mod process;
-pub mod proxy;
 mod redis_cluster;
 pub mod server;
 pub mod shim;
@@ -30,6 +28,7 @@ use std::time::Duration;
 pub use cluster::{ARMS, Arm, Cluster, TestNode};
 pub use polling::{eventually, pause_since, wait_until};
 pub use redis_cluster::RedisCluster;
+pub use ringlock_servers::{process, proxy};
 pub use server::RedisServer;
 pub use users::{least_user, operators_rights, queue_rights, retention_rights, sharing_rights};
 

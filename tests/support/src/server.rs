@@ -1,10 +1,11 @@
 //! Test servers, each in its own directory.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use redis::{Connection, FromRedisValue, RedisResult, Value, cmd};
+use redis::{Connection, FromRedisValue, Value, cmd};
+pub use ringlock_servers::{connect, url_of};
 use tempfile::TempDir;
 
 use crate::edition::Edition;
@@ -272,18 +273,4 @@ impl RedisServer {
         let calls = line.split(['=', ',']).nth(1);
         calls.and_then(|it| it.parse().ok()).expect("a number")
     }
-}
-
-/// The URL of a server or proxy on this Unix socket.
-pub fn url_of(socket: &Path) -> String {
-    format!("unix://{}", socket.display())
-}
-
-/// A plain client's connection to the server on this unix socket.
-///
-/// # Errors
-///
-/// The server cannot be reached.
-pub fn connect(socket: &Path) -> RedisResult<Connection> {
-    redis::Client::open(url_of(socket))?.get_connection()
 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use redis::aio::MultiplexedConnection;
 
 use super::retrying::Busy;
-use super::{TTL_MS, client, token};
+use super::token;
 use crate::Fault;
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Locker, ReleaseOutcome};
 
@@ -23,6 +24,7 @@ pub(crate) struct Bare {
     owners: Option<Owners>,
     keys: Arc<KeySpace>,
     release: Arc<str>,
+    ttl_ms: u64,
 }
 
 #[derive(Debug)]
@@ -35,14 +37,13 @@ impl Bare {
     /// No other contender may use `keys`: their names are the lock names.
     /// Without `owners` the first node owns all of them.
     pub(crate) async fn connect(
-        urls: &[String],
+        deployment: &Deployment,
         owners: Option<Owners>,
         keys: Arc<KeySpace>,
     ) -> Result<Self, Fault> {
         let mut connections = Vec::new();
         let mut release = String::new();
-        for url in urls {
-            let client = client(url)?;
+        for client in deployment.clients()? {
             let mut connection = client.get_multiplexed_async_connection().await?;
             release = redis::cmd("SCRIPT")
                 .arg("LOAD")
@@ -56,6 +57,7 @@ impl Bare {
             owners,
             keys,
             release: release.into(),
+            ttl_ms: deployment.ttl().as_millis().try_into()?,
         })
     }
 
@@ -75,7 +77,7 @@ impl Locker for Bare {
             .arg(&token)
             .arg("NX")
             .arg("PX")
-            .arg(TTL_MS)
+            .arg(self.ttl_ms)
             .query_async(&mut self.connection(key))
             .await?;
         match taken {

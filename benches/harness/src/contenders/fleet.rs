@@ -9,8 +9,9 @@ use ringlock::Config;
 
 use super::routed::Routed;
 use crate::Fault;
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
-use crate::load::{Locker, ReleaseOutcome};
+use crate::load::{CriticalSection, Locker, ReleaseOutcome};
 
 /// The number of routers in a scene that tests mutual exclusion.
 pub(crate) const ROUTERS: usize = 4;
@@ -27,14 +28,15 @@ impl Fleet<Routed> {
     /// Connects one router per entry of `namespaces`. Routers with the same namespace form a
     /// cluster. Tasks are assigned round-robin.
     pub(crate) async fn connect(
-        urls: &[String],
+        deployment: &Deployment,
         namespaces: &[impl AsRef<str>],
         keys: &Arc<KeySpace>,
         configure: impl Fn(&mut Config),
     ) -> Result<Self, Fault> {
         let mut routers = Vec::new();
         for namespace in namespaces {
-            routers.push(Routed::configured(urls, namespace.as_ref(), keys, &configure).await?);
+            routers
+                .push(Routed::configured(deployment, namespace.as_ref(), keys, &configure).await?);
         }
         Ok(Self::new(routers))
     }
@@ -82,5 +84,14 @@ impl<L: Locker> Locker for Fleet<L> {
 
     async fn release(&self, (router, lease): Self::Lease) -> Result<ReleaseOutcome, Fault> {
         self.lockers[router].release(lease).await
+    }
+
+    fn with_lock(
+        &self,
+        task: usize,
+        key: usize,
+        section: CriticalSection<'_>,
+    ) -> impl Future<Output = Result<ReleaseOutcome, Fault>> + Send {
+        self.lockers[(self.assign)(task) % self.lockers.len()].with_lock(task, key, section)
     }
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::TTL_MS;
 use crate::Fault;
 use crate::checker::Faults;
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Boxed, Contender, Load, Sample, Turn};
 
@@ -64,7 +64,7 @@ impl Program {
 #[derive(Clone)]
 pub(crate) struct Foreign {
     program: Program,
-    urls: Vec<String>,
+    deployment: Deployment,
     /// The maximum number of concurrent holders per key.
     limit: u32,
     keys: Arc<KeySpace>,
@@ -80,7 +80,7 @@ struct Task<'a> {
     keys: usize,
     tasks: usize,
     length_ms: u128,
-    ttl_ms: u64,
+    ttl_ms: u128,
     hold_us: u128,
     exponent: Option<f64>,
 }
@@ -97,10 +97,10 @@ struct Log {
 }
 
 impl Foreign {
-    pub(crate) fn new(program: Program, urls: &[String], keys: Arc<KeySpace>) -> Self {
+    pub(crate) fn new(program: Program, deployment: &Deployment, keys: Arc<KeySpace>) -> Self {
         Self {
             program,
-            urls: urls.to_vec(),
+            deployment: deployment.clone(),
             limit: 1,
             keys,
             faults: Arc::default(),
@@ -127,13 +127,13 @@ impl Foreign {
             .stdout(Stdio::piped())
             .spawn()?;
         let task = serde_json::to_string(&Task {
-            urls: &self.urls,
+            urls: &self.deployment.urls()?,
             limit: self.limit,
             prefix: self.keys.prefix(),
             keys: self.keys.len(),
             tasks: load.tasks,
             length_ms: (load.warm_up + load.span).as_millis(),
-            ttl_ms: TTL_MS,
+            ttl_ms: self.deployment.ttl().as_millis(),
             hold_us: load.hold.as_micros(),
             exponent: self.keys.exponent(),
         })?;
@@ -171,6 +171,10 @@ impl Contender for Foreign {
     fn turn<'a>(&'a self, load: &'a Load) -> Boxed<'a, Result<Turn, Fault>> {
         let (own, load) = (self.clone(), *load);
         Box::pin(async move { tokio::task::spawn_blocking(move || own.run(&load)).await? })
+    }
+
+    fn hottest_share(&self, tasks: usize) -> f64 {
+        self.keys.hottest_share(tasks)
     }
 
     fn faults(&self) -> Faults {

@@ -3,34 +3,53 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock::{Config, Guard, Init, OnMismatch, Released, Router};
+use ringlock::{Config, Error, Guard, Init, OnMismatch, Released, Router};
 
-use super::TTL_MS;
 use crate::Fault;
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
-use crate::load::{Locker, ReleaseOutcome};
+use crate::load::{Checked, Contender, CriticalSection, Load, Locker, ReleaseOutcome, Turn};
 
-/// A router, used through its public interface.
+/// Runs one turn of `load` on `router`, in which each task has its own `keys`.
+///
+/// # Errors
+/// A fencing token was out of order, or a release was late.
+pub async fn run_turn(router: &Router, keys: &Arc<KeySpace>, load: &Load) -> Result<Turn, Fault> {
+    let routed = Routed {
+        router: router.clone(),
+        node_names: Arc::default(),
+        keys: Arc::clone(keys),
+    };
+    let checked = Checked::new(Guarded(routed), Arc::clone(keys));
+    let turn = checked.turn(load).await?;
+    checked
+        .faults()
+        .first
+        .map_or(Ok(turn), |fault| Err(fault.into()))
+}
+
+/// A router that locks with `scope`.
 #[derive(Clone)]
 pub(crate) struct Routed {
     pub(crate) router: Router,
+    node_names: Arc<[String]>,
     keys: Arc<KeySpace>,
 }
 
 impl Routed {
-    /// Connects to the nodes at `urls` as a cluster named `namespace`.
+    /// Connects to `deployment` as a cluster named `namespace`.
     pub(crate) async fn connect(
-        urls: &[String],
+        deployment: &Deployment,
         replicas: usize,
         namespace: &str,
         keys: &Arc<KeySpace>,
     ) -> Result<Self, Fault> {
-        Self::connect_with(urls, replicas, namespace, keys, None).await
+        Self::connect_with(deployment, replicas, namespace, keys, None).await
     }
 
     /// Like [`Self::connect`], with acquires that time out after `wait`.
     pub(crate) async fn connect_with(
-        urls: &[String],
+        deployment: &Deployment,
         replicas: usize,
         namespace: &str,
         keys: &Arc<KeySpace>,
@@ -40,34 +59,34 @@ impl Routed {
             config.router.replicas = replicas;
             config.router.wait = wait.unwrap_or(config.router.wait);
         };
-        Self::configured(urls, namespace, keys, change).await
+        Self::configured(deployment, namespace, keys, change).await
     }
 
     /// Connects with the settings that `change` applies.
     pub(crate) async fn configured(
-        urls: &[String],
+        deployment: &Deployment,
         namespace: &str,
         keys: &Arc<KeySpace>,
         change: impl FnOnce(&mut Config),
     ) -> Result<Self, Fault> {
-        let nodes = urls.iter().enumerate();
-        let builder = nodes.fold(Router::builder(), |builder, (index, url)| {
-            builder.node(format!("node-{}", index + 1), url)
-        });
-        let router = builder
-            .init(Init::Now)
-            .ttl(Duration::from_millis(TTL_MS))
-            .configure(|config| {
-                config.router.namespace = namespace.to_owned();
-                config.router.key_prefix = format!("{namespace}:");
-                // Never join another scene's cluster by accident.
-                config.router.on_mismatch = OnMismatch::Refuse;
-                change(config);
-            })
-            .connect()
-            .await?;
+        let mut config = deployment.config.clone();
+        config.router.init = Init::Now;
+        config.router.replicas = 1;
+        config.router.namespace = namespace.to_owned();
+        config.router.key_prefix = format!("{namespace}:");
+        // Never join another scene's cluster by accident.
+        config.router.on_mismatch = OnMismatch::Refuse;
+        change(&mut config);
+        if config.check().is_err() {
+            // The user's zones and hosts may allow only the configured number of replicas.
+            for node in &mut config.nodes {
+                node.zone = None;
+                node.host = None;
+            }
+        }
         Ok(Self {
-            router,
+            node_names: config.nodes.iter().map(|node| node.name.clone()).collect(),
+            router: Router::connect(config).await?,
             keys: Arc::clone(keys),
         })
     }
@@ -80,15 +99,18 @@ impl Routed {
     /// Returns the index of the node that owns the key at this index.
     pub(crate) fn owner(&self, key: usize) -> Result<usize, Fault> {
         let route = self.router.route(self.key(key))?;
-        let number = route.owner.strip_prefix("node-").unwrap_or_default();
-        Ok(number.parse::<usize>()? - 1)
+        let index = self
+            .node_names
+            .iter()
+            .position(|name| **name == *route.owner);
+        Ok(index.ok_or("a key has an unknown owner")?)
     }
 
     /// The same router for other keys.
     pub(crate) fn with_keys(&self, keys: &Arc<KeySpace>) -> Self {
         Self {
-            router: self.router.clone(),
             keys: Arc::clone(keys),
+            ..self.clone()
         }
     }
 }
@@ -106,6 +128,43 @@ impl Locker for Routed {
 
     async fn release(&self, lease: Guard) -> Result<ReleaseOutcome, Fault> {
         outcome(lease.release().await?)
+    }
+
+    async fn with_lock(
+        &self,
+        _: usize,
+        key: usize,
+        section: CriticalSection<'_>,
+    ) -> Result<ReleaseOutcome, Fault> {
+        let work = async move |guard: &Guard| {
+            section.run(Self::fence(guard)).await;
+            Ok(())
+        };
+        match self.router.scope(self.key(key), work).await {
+            Ok(()) => Ok(ReleaseOutcome::InTime),
+            Err(Error::Lost { .. }) => Ok(ReleaseOutcome::Late),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// A router that locks with `acquire` and `release`, without keep-alive.
+#[derive(Clone)]
+pub(crate) struct Guarded(pub(crate) Routed);
+
+impl Locker for Guarded {
+    type Lease = Guard;
+
+    async fn acquire(&self, task: usize, key: usize) -> Result<Guard, Fault> {
+        self.0.acquire(task, key).await
+    }
+
+    fn fence(lease: &Guard) -> Option<u64> {
+        Routed::fence(lease)
+    }
+
+    async fn release(&self, lease: Guard) -> Result<ReleaseOutcome, Fault> {
+        self.0.release(lease).await
     }
 }
 

@@ -9,8 +9,9 @@ use redis::aio::MultiplexedConnection;
 use tokio::task::JoinSet;
 
 use super::retrying::Busy;
-use super::{TTL_MS, client, token};
+use super::{TTL_MS, token};
 use crate::Fault;
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Locker, ReleaseOutcome};
 
@@ -51,17 +52,15 @@ pub(crate) struct Lease {
 
 impl Scripted {
     pub(crate) fn new(
-        urls: &[String],
+        deployment: &Deployment,
         keys: Arc<KeySpace>,
         writes: fn(usize) -> bool,
     ) -> Result<Self, Fault> {
-        let node = |url: &String| -> Result<Node, Fault> {
-            Ok(Node {
-                client: client(url)?,
-                connection: Arc::default(),
-            })
+        let node = |client| Node {
+            client,
+            connection: Arc::default(),
         };
-        let nodes = urls.iter().map(node).collect::<Result<_, _>>()?;
+        let nodes = deployment.clients()?.into_iter().map(node).collect();
         Ok(Self {
             nodes,
             keys,

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 
-use super::{TTL_MS, client, token};
+use super::{TTL_MS, token};
 use crate::Fault;
+use crate::deployment::Deployment;
 use crate::load::{Locker, ReleaseOutcome};
 
 /// The UNLOCK script of python-redis-lock, verbatim except for the layout.
@@ -43,8 +44,12 @@ pub(crate) struct Lease {
 
 impl SignalList {
     /// Connects `tasks` waiters for one key.
-    pub(crate) async fn connect(url: &str, key: &str, tasks: usize) -> Result<Self, Fault> {
-        let client = client(url)?;
+    pub(crate) async fn connect(
+        deployment: &Deployment,
+        key: &str,
+        tasks: usize,
+    ) -> Result<Self, Fault> {
+        let client = deployment.clients()?.remove(0);
         // A waiter waits longer for a signal than for any other reply.
         let patient = redis::AsyncConnectionConfig::new().set_response_timeout(None);
         let mut connections = Vec::new();
@@ -61,8 +66,8 @@ impl SignalList {
         }
         Ok(Self {
             connections: connections.into(),
-            lock: format!("lock:{key}").into(),
-            signal: format!("lock-signal:{key}").into(),
+            lock: format!("{key}-list:lock").into(),
+            signal: format!("{key}-list:signal").into(),
             release: release.into(),
         })
     }

@@ -4,6 +4,12 @@ use serde::Serialize;
 
 use crate::statistics::{Interval, interval, median};
 
+/// How far either end of an interval may be from its figure.
+const MAX_DEVIATION: f64 = 0.2;
+
+pub(super) const TOO_WIDE: &str =
+    "A wide interval reaches more than 20% from its result. Use an idle machine or more --rounds.";
+
 /// A figure that is measured in each round.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Comparison {
@@ -11,18 +17,41 @@ pub(crate) struct Comparison {
     /// The median of the rounds, or `None` if no round has a value.
     pub(crate) figure: Option<f64>,
     pub(crate) interval: Option<Interval>,
+    pub(crate) is_too_wide: bool,
+    /// Which figures are better: `higher` or `lower`.
+    pub(crate) better: &'static str,
     pub(crate) rounds: Vec<f64>,
     pub(crate) note: String,
 }
 
 impl Comparison {
-    pub(crate) fn new(what: impl Into<String>, rounds: Vec<f64>, note: impl Into<String>) -> Self {
+    pub(crate) fn lower_is_better(
+        what: impl Into<String>,
+        rounds: Vec<f64>,
+        note: impl Into<String>,
+    ) -> Self {
+        Self {
+            better: "lower",
+            ..Self::higher_is_better(what, rounds, note)
+        }
+    }
+
+    pub(crate) fn higher_is_better(
+        what: impl Into<String>,
+        rounds: Vec<f64>,
+        note: impl Into<String>,
+    ) -> Self {
         // A round with a denominator of zero has no ratio.
         let known: Vec<f64> = rounds.into_iter().filter(|it| it.is_finite()).collect();
+        let figure = median(&known);
+        let interval = interval(&known);
+        let is_far = |end: f64| (end - figure).abs() > MAX_DEVIATION * figure;
         Self {
             what: what.into(),
-            figure: (!known.is_empty()).then(|| median(&known)),
-            interval: interval(&known),
+            figure: (!known.is_empty()).then_some(figure),
+            interval,
+            is_too_wide: interval.is_some_and(|ends| is_far(ends.low) || is_far(ends.high)),
+            better: "higher",
             rounds: known,
             note: note.into(),
         }
@@ -35,7 +64,8 @@ impl Comparison {
     /// Formats the confidence interval.
     pub(crate) fn interval_text(&self) -> String {
         self.interval.map_or_else(String::new, |interval| {
-            format!("{} – {}", text(interval.low), text(interval.high))
+            let flag = if self.is_too_wide { "wide: " } else { "" };
+            format!("{flag}{} – {}", text(interval.low), text(interval.high))
         })
     }
 }
@@ -53,17 +83,19 @@ mod tests {
 
     #[test]
     fn the_figure_is_the_median_of_the_rounds() {
-        let comparison = Comparison::new("", vec![0.5, 300.0, 1.25], "");
+        let comparison = Comparison::higher_is_better("", vec![0.5, 300.0, 1.25], "");
         assert_eq!(comparison.figure_text(), "1.25");
-        assert_eq!(comparison.interval_text(), "0.50 – 300");
+        assert_eq!(comparison.interval_text(), "wide: 0.50 – 300");
+        let narrow = Comparison::higher_is_better("", vec![0.85, 1.0, 1.15], "");
+        assert_eq!(narrow.interval_text(), "0.85 – 1.15");
     }
 
     #[test]
     fn a_ratio_to_nothing_is_no_figure() {
-        let comparison = Comparison::new("", vec![f64::INFINITY, f64::NAN], "");
+        let comparison = Comparison::higher_is_better("", vec![f64::INFINITY, f64::NAN], "");
         assert_eq!(comparison.figure_text(), "–");
         assert_eq!(comparison.interval_text(), "");
-        let some = Comparison::new("", vec![f64::INFINITY, 2.0], "");
+        let some = Comparison::higher_is_better("", vec![f64::INFINITY, 2.0], "");
         assert_eq!(some.figure_text(), "2.00");
     }
 }

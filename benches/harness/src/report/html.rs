@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::table::Table;
-use super::{Report, modes, plots, table};
+use super::{Report, modes, overview, plots, table};
 use crate::{Fault, control};
 
 const STYLE: &str = "
@@ -40,9 +40,15 @@ pub(super) fn render(report: &Report) -> Result<String, Fault> {
          <meta name=\"viewport\" content=\"width=device-width\">\n\
          <title>ringlock bench</title>\n<style>{STYLE}</style>\n<h1>ringlock bench</h1>\n"
     )?;
-    scale(report, &mut page)?;
+    if let Some(workload) = &report.workload {
+        writeln!(page, "<p>{}</p>", escaped(workload))?;
+    }
     modes(report, &mut page)?;
     verdict(report, &mut page)?;
+    for table in overview::tables(report) {
+        tabulate(&table, &mut page)?;
+    }
+    scale(report, &mut page)?;
     if let Some(comparisons) = table::comparisons(report) {
         tabulate(&comparisons, &mut page)?;
     }
@@ -85,7 +91,7 @@ fn machine(report: &Report, page: &mut String) -> std::fmt::Result {
 
 fn verdict(report: &Report, page: &mut String) -> std::fmt::Result {
     let warnings = report.notes.iter().filter(|note| is_warning(note));
-    for warning in warnings.chain(&report.disturbance()) {
+    for warning in warnings.chain(&report.warnings()) {
         writeln!(page, "<p class=\"busy\">{}</p>", escaped(warning))?;
     }
     let faults = &report.faults;
@@ -105,15 +111,13 @@ fn verdict(report: &Report, page: &mut String) -> std::fmt::Result {
     )
 }
 
-/// Writes the headline: throughput by cluster size.
+/// Writes the throughput by cluster size.
 fn scale(report: &Report, page: &mut String) -> std::fmt::Result {
     let Some(scale) = &report.scale else {
         return Ok(());
     };
     writeln!(page, "<figure>{}</figure>", scale.svg()?)?;
-    if let Some(warning) = scale.warning() {
-        writeln!(page, "<p class=\"busy\">{}</p>", escaped(&warning))?;
-    }
+
     tabulate(&scale.table(), page)
 }
 
@@ -145,6 +149,10 @@ fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
     };
     let mut plots = vec![
         (
+            "Throughput of your workload".to_owned(),
+            plots::throughput(report, &[overview::FULL_SPEED])?,
+        ),
+        (
             "Throughput, sharded and quorum".to_owned(),
             plots::throughput(report, &["side by side"])?,
         ),
@@ -154,6 +162,8 @@ fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
         ),
     ];
     for (scene, title) in [
+        (overview::FULL_SPEED, "Latency at full speed"),
+        (overview::FIXED_RATE, "Latency at a fixed rate"),
         ("side by side", "Latency, sharded and quorum"),
         ("one node", "Latency on one node"),
         ("open loop", "Latency from the intended start, open loop"),
@@ -185,7 +195,8 @@ fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
     if plots.iter().all(|(_, plot)| plot.is_none()) {
         return Ok(());
     }
-    page.push_str("<h2>Plots</h2>\n<div class=\"plots\">\n");
+    page.push_str("<h2>Plots</h2>\n<p class=\"small\">Vertical bars are intervals.</p>\n");
+    page.push_str("<div class=\"plots\">\n");
     for (title, plot) in plots {
         let Some(plot) = plot else { continue };
         // Axes and labels take the color of the page's text.

@@ -1,9 +1,11 @@
 //! The comparison of sharded and quorum mode on unlimited servers.
 
 use super::comparison::Comparison;
+use super::overview::FULL_SPEED;
 use super::table::{Row, Table};
 use super::{Report, short, span};
 use crate::rounds::Measurement;
+use crate::run::mode_name;
 use crate::statistics::ratios;
 
 /// The name of the scene that supplies the measurements.
@@ -24,9 +26,16 @@ pub(super) struct Modes {
 
 /// `None` if only one mode was measured.
 pub(super) fn compared(report: &Report) -> Option<Modes> {
+    let has_matrix = report
+        .measurements
+        .iter()
+        .any(|measured| measured.about.scene == SIDE_BY_SIDE);
+    let scene = if has_matrix { SIDE_BY_SIDE } else { FULL_SPEED };
     let of_scene = || {
         let measurements = report.measurements.iter();
-        measurements.filter(|it| it.about.scene == SIDE_BY_SIDE)
+        measurements.filter(|it| {
+            it.about.scene == scene && it.about.contender == mode_name(it.about.replicas)
+        })
     };
     let quorums = of_scene().filter(|it| it.about.replicas > 1);
     let (nodes, replicas) = quorums
@@ -44,15 +53,15 @@ pub(super) fn compared(report: &Report) -> Option<Modes> {
     let &(sharded, quorum) = pairs.iter().min_by_key(distance)?;
     let figures = [sharded, quorum].map(|it| short(it.pairs_per_s));
     let answer = format!(
-        "With {} tasks on {nodes} unlimited nodes, sharded mode has {} times the throughput of a \
-         quorum of {replicas}. In return, the quorum tolerates the loss of {} of its nodes.",
-        sharded.tasks,
+        "Sharded mode has {} times the throughput of a quorum of {replicas}, but a node's keys stop \
+         with it.\nChoose the quorum if every key must stay available: it tolerates the loss of {} \
+         of its nodes.",
         ratio(sharded, quorum).figure_text(),
         (replicas - 1) / 2,
     );
     let table = Table {
         title: format!("Sharded mode and a quorum of {replicas}, on the same {nodes} nodes"),
-        header: "tasks, sharded pairs/s, quorum pairs/s, ratio, interval, sharded p50, quorum p50, sharded p99, quorum p99",
+        header: "tasks, sharded pairs/s, quorum pairs/s, ratio (above 1: sharded is faster), interval, sharded p50, quorum p50, sharded p99, quorum p99",
         left: 0,
         rows: pairs.iter().map(|(one, other)| row(one, other)).collect(),
     };
@@ -65,11 +74,7 @@ pub(super) fn compared(report: &Report) -> Option<Modes> {
 }
 
 fn ratio(sharded: &Measurement, quorum: &Measurement) -> Comparison {
-    let throughput = |it: &Measurement| -> Vec<f64> {
-        let rounds = it.rounds.iter();
-        rounds.map(|round| round.pairs_per_s).collect()
-    };
-    Comparison::new("", ratios(&throughput(sharded), &throughput(quorum)), "")
+    Comparison::higher_is_better("", ratios(&sharded.throughput(), &quorum.throughput()), "")
 }
 
 fn row(sharded: &Measurement, quorum: &Measurement) -> Row {

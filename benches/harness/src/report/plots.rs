@@ -7,6 +7,7 @@ use plotters::prelude::*;
 use super::{Report, Timeline, short, span};
 use crate::Fault;
 use crate::rounds::Measurement;
+use crate::statistics::{Interval, interval};
 
 const SIZE: (u32, u32) = (480, 320);
 const FONT: (&str, u32) = ("sans-serif", 15);
@@ -33,6 +34,8 @@ pub(super) struct Plot {
 struct Line {
     name: String,
     points: Vec<(f64, f64)>,
+    /// The intervals of the points that have one, by x.
+    intervals: Vec<(f64, Interval)>,
 }
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
@@ -44,7 +47,6 @@ pub(super) fn throughput(report: &Report, scenes: &[&str]) -> Result<Option<Plot
             .measurements
             .iter()
             .filter(|m| scenes.contains(&m.about.scene)),
-        |m| (m.tasks as f64, m.pairs_per_s),
     );
     let axes = Axes {
         x: "concurrent tasks",
@@ -67,6 +69,7 @@ pub(super) fn latency(report: &Report, scene: &str, tasks: usize) -> Result<Opti
                 "closed" => name(m),
                 load => format!("{}, {load}", name(m)),
             },
+            intervals: Vec::new(),
             points: m
                 .cdf
                 .iter()
@@ -91,6 +94,7 @@ pub(super) fn loss(timelines: &[Timeline]) -> Result<Option<Plot>, Fault> {
     let of = |timeline: &Timeline| Line {
         name: timeline.name.clone(),
         points: timeline.points.clone(),
+        intervals: Vec::new(),
     };
     let lines: Vec<Line> = timelines.iter().map(of).collect();
     let highest = highest(&lines) * 1.15;
@@ -164,19 +168,21 @@ pub(super) fn balance(report: &Report) -> Result<Option<Plot>, Fault> {
 }
 
 /// One line per contender and cluster, in the order of their first appearance.
-fn lines<'m>(
-    measurements: impl Iterator<Item = &'m Measurement>,
-    point: impl Fn(&Measurement) -> (f64, f64),
-) -> Vec<Line> {
+fn lines<'m>(measurements: impl Iterator<Item = &'m Measurement>) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
     for measurement in measurements {
         let name = name(measurement);
-        let point = point(measurement);
+        let point = (measurement.tasks as f64, measurement.pairs_per_s);
+        let interval = interval(&measurement.throughput()).map(|interval| (point.0, interval));
         match lines.iter_mut().find(|line| line.name == name) {
-            Some(line) => line.points.push(point),
+            Some(line) => {
+                line.points.push(point);
+                line.intervals.extend(interval);
+            }
             None => lines.push(Line {
                 name,
                 points: vec![point],
+                intervals: interval.into_iter().collect(),
             }),
         }
     }
@@ -314,6 +320,9 @@ where
         let style = COLORS[index % COLORS.len()].stroke_width(2);
         let points = line.points.iter().copied();
         chart.draw_series(LineSeries::new(points.clone(), style).point_size(0))?;
+        let bar =
+            |&(x, ends): &(f64, Interval)| PathElement::new([(x, ends.low), (x, ends.high)], style);
+        chart.draw_series(line.intervals.iter().map(bar))?;
         // Mark individual points only on sparse lines.
         if line.points.len() <= 8 {
             chart.draw_series(points.map(|point| Circle::new(point, 3, style.filled())))?;

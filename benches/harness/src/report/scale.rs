@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::comparison::Comparison;
 use super::short;
 use super::table::{Row, Table, maybe};
-use crate::statistics::ratios;
+use crate::statistics::{median, ratios};
 
 /// The busiest server must run out of quota in at least this share of scheduler periods. The
 /// margin allows for the start and the end of a turn.
@@ -15,6 +15,9 @@ const MIN_THROTTLED_SHARE: f64 = 0.75;
 
 /// Lifting the CPU limit must raise throughput by at least this factor.
 const MIN_UNLIMITED_GAIN: f64 = 1.2;
+
+/// How far the busiest server may be from its quota, and a speedup above its bound.
+const TOLERANCE: f64 = 0.05;
 
 /// Throughput by cluster size and mode.
 #[derive(Clone, Debug, Serialize)]
@@ -40,6 +43,8 @@ pub(crate) enum Method {
 pub(crate) struct Point {
     pub(crate) nodes: usize,
     pub(crate) replicas: usize,
+    /// The largest share of the keys that one node serves. Its inverse bounds the speedup.
+    pub(crate) busiest_share: f64,
     /// The median of `rounds`.
     pub(crate) pairs_per_s: f64,
     pub(crate) rounds: Vec<f64>,
@@ -52,16 +57,19 @@ pub(crate) struct Point {
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Bottleneck {
     throttled_share: f64,
+    quota_used: f64,
     unlimited_gain: f64,
     is_server_bound: bool,
 }
 
 impl Bottleneck {
-    pub(crate) fn new(throttled_share: f64, unlimited_gain: f64) -> Self {
+    pub(crate) fn new(throttled_share: f64, quota_used: f64, unlimited_gain: f64) -> Self {
         Self {
             throttled_share,
+            quota_used,
             unlimited_gain,
             is_server_bound: throttled_share >= MIN_THROTTLED_SHARE
+                && (quota_used - 1.0).abs() <= TOLERANCE
                 && unlimited_gain >= MIN_UNLIMITED_GAIN,
         }
     }
@@ -90,6 +98,17 @@ impl Point {
 }
 
 impl Scale {
+    /// Returns why `point` does not count, by itself or beside the baseline.
+    fn defect(&self, point: &Point) -> Option<&'static str> {
+        let baseline = &self.points[0];
+        let speedup = median(&ratios(&point.rounds, &baseline.rounds));
+        let is_impossible =
+            baseline.defect().is_none() && speedup * point.busiest_share > 1.0 + TOLERANCE;
+        point
+            .defect()
+            .or(is_impossible.then_some("above its bound"))
+    }
+
     /// Returns the points of each mode.
     fn series(&self) -> impl Iterator<Item = &[Point]> {
         self.points.chunk_by(|a, b| a.replicas == b.replicas)
@@ -107,9 +126,9 @@ impl Scale {
             point.mode(),
             point.nodes
         );
-        match point.defect().or(baseline.defect()) {
-            None => Comparison::new(what, ratios(&point.rounds, &baseline.rounds), ""),
-            Some(defect) => Comparison::new(what, Vec::new(), defect),
+        match self.defect(point).or(baseline.defect()) {
+            None => Comparison::higher_is_better(what, ratios(&point.rounds, &baseline.rounds), ""),
+            Some(defect) => Comparison::higher_is_better(what, Vec::new(), defect),
         }
     }
 
@@ -133,7 +152,9 @@ impl Scale {
         let percent = (self.server_cpu * 1e4).round() / 1e2;
         match self.method {
             Method::Measured => {
-                format!("Measured with each server limited to {percent}% of a CPU core.")
+                format!(
+                    "Measured with each server limited to {percent}% of a CPU core. Bars are intervals."
+                )
             }
             Method::Derived => format!(
                 "Derived from server CPU time per lock and the key distribution, for servers with {percent}% of a core."
@@ -143,7 +164,11 @@ impl Scale {
 
     /// Returns a warning if any point failed its check.
     pub(super) fn warning(&self) -> Option<String> {
-        let invalid = self.points.iter().filter_map(Point::defect).count();
+        let invalid = self
+            .points
+            .iter()
+            .filter_map(|point| self.defect(point))
+            .count();
         (invalid > 0).then(|| {
             format!(
                 "{invalid} of {} scale points are invalid and have no ratio. Use a release build \
@@ -163,18 +188,19 @@ impl Scale {
                 short(point.pairs_per_s),
                 speedup.figure_text(),
                 speedup.interval_text(),
-                maybe(check.map(|check| check.throttled_share), |share| {
+                format!("{:.2}", point.busiest_share.recip()),
+                maybe(check.map(|check| check.quota_used), |share| {
                     format!("{:.0}%", share * 100.0)
                 }),
                 maybe(check.map(|check| check.unlimited_gain), |gain| {
                     format!("{gain:.1}×")
                 }),
-                point.defect().unwrap_or(valid).to_owned(),
+                self.defect(point).unwrap_or(valid).to_owned(),
             ])
         };
         Table {
             title: self.title().into(),
-            header: "mode, nodes, pairs/s, against one node, interval, throttled, without the limit, check",
+            header: "mode, nodes, pairs/s, against one node (higher is better), interval, bound, quota used, without the limit, check",
             left: 1,
             rows: self.points.iter().map(row).collect(),
         }
@@ -191,9 +217,10 @@ mod tests {
             nodes,
             replicas: 1,
             pairs_per_s,
+            busiest_share: 1.0 / nodes as f64,
             rounds: vec![pairs_per_s],
             failures: 0,
-            bottleneck: Some(Bottleneck::new(0.95, 3.0)),
+            bottleneck: Some(Bottleneck::new(0.95, 1.0, 3.0)),
         };
         Scale {
             method: Method::Measured,
@@ -213,9 +240,10 @@ mod tests {
 
     #[test]
     fn an_invalid_point_or_baseline_has_no_speedup() {
-        let defects: [fn(&mut Point); 4] = [
-            |point| point.bottleneck = Some(Bottleneck::new(0.5, 3.0)),
-            |point| point.bottleneck = Some(Bottleneck::new(0.95, 1.05)),
+        let defects: [fn(&mut Point); 5] = [
+            |point| point.bottleneck = Some(Bottleneck::new(0.5, 1.0, 3.0)),
+            |point| point.bottleneck = Some(Bottleneck::new(0.95, 1.5, 3.0)),
+            |point| point.bottleneck = Some(Bottleneck::new(0.95, 1.0, 1.05)),
             |point| point.failures = 1,
             |point| point.pairs_per_s = 0.0,
         ];
@@ -229,6 +257,14 @@ mod tests {
                 assert!(svg.contains("invalid") && !svg.contains('×'));
             }
         }
+    }
+
+    #[test]
+    fn a_speedup_above_the_bound_is_invalid() {
+        let mut scale = measured();
+        scale.points[1].rounds = vec![11_200.0];
+        assert_eq!(scale.comparisons().next().unwrap().figure, None);
+        assert!(scale.table().to_string().contains("above its bound"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The report's tables and their text rendering.
 
 use comfy_table::CellAlignment;
-use comfy_table::presets::UTF8_BORDERS_ONLY;
+use comfy_table::presets::NOTHING;
 
 use super::comparison::Comparison;
 use super::{HandOff, Report, Timeline, short, span};
@@ -9,7 +9,8 @@ use crate::control::Control;
 use crate::rounds::Measurement;
 
 /// A table, independent of the output format.
-pub(super) struct Table {
+#[derive(Debug)]
+pub struct Table {
     pub(super) title: String,
     /// Names of the columns, separated by commas.
     pub(super) header: &'static str,
@@ -18,6 +19,24 @@ pub(super) struct Table {
     pub(super) rows: Vec<Row>,
 }
 
+impl Table {
+    /// Creates a table with these column names, separated by commas. Only the first column has text.
+    pub fn new(title: impl Into<String>, header: &'static str) -> Self {
+        Self {
+            title: title.into(),
+            header,
+            left: 1,
+            rows: Vec::new(),
+        }
+    }
+
+    /// Adds a row.
+    pub fn add(&mut self, cells: impl Into<Vec<String>>) {
+        self.rows.push(Row::new(cells));
+    }
+}
+
+#[derive(Debug)]
 pub(super) struct Row {
     pub(super) cells: Vec<String>,
     /// The number of failed calls and the first error.
@@ -35,7 +54,7 @@ impl Row {
         }
     }
 
-    fn failing(self, failures: u64, first: Option<&String>) -> Self {
+    pub(super) fn failing(self, failures: u64, first: Option<&String>) -> Self {
         let failure = first.map(|first| format!("{failures} failed; first error: {first}"));
         Self { failure, ..self }
     }
@@ -43,9 +62,12 @@ impl Row {
 
 impl std::fmt::Display for Table {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.rows.is_empty() {
+            return Ok(());
+        }
         let mut table = comfy_table::Table::new();
         let header = self.header.split(", ");
-        table.load_preset(UTF8_BORDERS_ONLY).set_header(header);
+        table.load_preset(NOTHING).set_header(header);
         for column in table.column_iter_mut().skip(self.left) {
             column.set_cell_alignment(CellAlignment::Right);
         }
@@ -135,7 +157,7 @@ fn hand_offs(report: &Report) -> Table {
     }
 }
 
-fn timelines(report: &Report) -> Table {
+pub(super) fn timelines(report: &Report) -> Table {
     let row = |it: &Timeline| {
         let cells = [
             it.name.clone(),
@@ -145,11 +167,15 @@ fn timelines(report: &Report) -> Table {
             span(it.longest_gap_ms * 1e3),
             it.failures.to_string(),
         ];
-        Row::new(cells).failing(it.failures, it.first_failure.as_ref())
+        // Failures are expected here.
+        Row {
+            note: it.first_failure.clone().unwrap_or_default(),
+            ..Row::new(cells)
+        }
     };
     Table {
-        title: "Loss of one of five nodes, open loop".into(),
-        header: "mode, arrivals/s, pairs/s before, after, longest gap, failed",
+        title: "One of five nodes is killed".into(),
+        header: "mode, arrivals/s, locks/s before, after, longest gap, failed",
         left: 1,
         rows: report.timelines.iter().map(row).collect(),
     }
@@ -200,12 +226,17 @@ fn controls(report: &Report) -> Table {
 pub(super) fn comparisons(report: &Report) -> Option<Table> {
     let row = |it: &Comparison| Row {
         note: it.note.clone(),
-        ..Row::new([it.what.clone(), it.figure_text(), it.interval_text()])
+        ..Row::new([
+            it.what.clone(),
+            it.figure_text(),
+            it.interval_text(),
+            it.better.to_owned(),
+        ])
     };
     let rows: Vec<Row> = report.comparisons.iter().map(row).collect();
     (!rows.is_empty()).then(|| Table {
         title: "Comparisons".into(),
-        header: "measure, result, interval",
+        header: "measure, result, interval, better",
         left: 1,
         rows,
     })

@@ -82,7 +82,7 @@ impl Locker for Routers {
     }
 }
 
-pub(crate) async fn affine(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn affine(run: &mut Run<'_>) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
         return Ok(());
     }
@@ -129,16 +129,16 @@ pub(crate) async fn affine(run: &mut Run) -> Result<(), Fault> {
 }
 
 async fn routers(
-    run: &Run,
+    run: &Run<'_>,
     pattern: Pattern,
     (name, retain): (&str, Duration),
 ) -> Result<(Arc<[Routed]>, Arc<KeySpace>), Fault> {
     let keys = Arc::new(KeySpace::new("lock:", pattern.keys, 0.0));
     let namespace = run.stage.own_namespace(name);
-    let urls = run.stage.urls(pattern.replicas);
+    let deployment = run.stage.deployment(pattern.replicas);
     let mut all = Vec::new();
     for _ in 0..pattern.routers {
-        let router = Routed::configured(&urls, &namespace, &keys, |config| {
+        let router = Routed::configured(&deployment, &namespace, &keys, |config| {
             config.router.replicas = pattern.replicas;
             config.router.retain = retain;
         });
@@ -148,7 +148,7 @@ async fn routers(
 }
 
 /// Compares retention with no retention and, for a quorum, with other libraries.
-async fn compare(run: &mut Run, pattern: Pattern) -> Result<(), Fault> {
+async fn compare(run: &mut Run<'_>, pattern: Pattern) -> Result<(), Fault> {
     let mut entries = Vec::new();
     for (name, retain) in [("ringlock, retained", RETAIN), ("ringlock", Duration::ZERO)] {
         let (all, keys) = routers(run, pattern, ("affine", retain)).await?;
@@ -184,7 +184,7 @@ async fn compare(run: &mut Run, pattern: Pattern) -> Result<(), Fault> {
         tasks,
         ..
     } = pattern;
-    run.compare(Comparison::new(
+    run.compare(Comparison::higher_is_better(
         format!(
             "{what}; {routers} routers of one process, {tasks} tasks, retained leases against none"
         ),
@@ -195,7 +195,7 @@ async fn compare(run: &mut Run, pattern: Pattern) -> Result<(), Fault> {
 }
 
 /// Compares a pair on a retained lease with an in-process mutex.
-async fn local(run: &mut Run) -> Result<(), Fault> {
+async fn local(run: &mut Run<'_>) -> Result<(), Fault> {
     let pattern = Pattern {
         what: "",
         routers: 1,
@@ -219,7 +219,7 @@ async fn local(run: &mut Run) -> Result<(), Fault> {
         own.push(pair_time(&all[0], keys.len()).await?);
         its.push(pair_time(&mutexes, keys.len()).await?);
     }
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         "a pair without a request, against a tokio Mutex from a sharded map",
         ratios(&own, &its),
         format!("{:.0} ns against {:.0} ns", median(&own), median(&its)),
@@ -259,7 +259,7 @@ async fn lock_each<L: Locker>(locker: &L, keys: usize) -> Result<(), Fault> {
 }
 
 /// Measures the wait for a key whose idle lease another router retains.
-async fn recalled(run: &mut Run) -> Result<(), Fault> {
+async fn recalled(run: &mut Run<'_>) -> Result<(), Fault> {
     let pattern = Pattern {
         what: "",
         routers: 2,
@@ -291,7 +291,7 @@ async fn recalled(run: &mut Run) -> Result<(), Fault> {
         }
         rounds.push(median(&waits) / median(&trips));
     }
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         "wait for a key that another router keeps, against an acquire of a free key",
         rounds,
         "an acquire of a free key is one round trip",

@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 use crate::Fault;
 use crate::checker::Faults;
 use crate::contenders::routed::Routed;
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Boxed, Checked, Contender, Load, Sample, Turn};
 use crate::peers::{Kind, Site};
@@ -24,7 +25,7 @@ const DELAYED: &str = "quorum behind delays";
 /// One-way delays, in milliseconds.
 const DELAYS: [u64; 5] = [1, 1, 1, 4, 20];
 
-pub(crate) async fn delay(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn delay(run: &mut Run<'_>) -> Result<(), Fault> {
     let nodes = run.stage.nodes.iter().map(|node| node.address.clone());
     let Some(addresses) = nodes.take(5).collect::<Option<Vec<String>>>() else {
         return Ok(());
@@ -39,10 +40,10 @@ pub(crate) async fn delay(run: &mut Run) -> Result<(), Fault> {
             proxy::Mode::Slow(Duration::from_millis(delay)),
         )?);
     }
-    let urls: Vec<String> = proxies.iter().map(Proxy::url).collect();
+    let deployment = Deployment::from_urls(proxies.iter().map(Proxy::url));
     let keys = Arc::new(KeySpace::new("lock:", run.stage.keys, 0.0));
     let namespace = run.stage.namespace("delayed");
-    let routed = Routed::connect(&urls, 5, &namespace, &keys).await?;
+    let routed = Routed::connect(&deployment, 5, &namespace, &keys).await?;
     let ping: Arc<dyn Contender> = Arc::new(Ping {
         address: proxies[0].address().parse()?,
     });
@@ -53,7 +54,7 @@ pub(crate) async fn delay(run: &mut Run) -> Result<(), Fault> {
     let libraries = run.peers.iter().filter(|peer| peer.kind == Kind::Library);
     for peer in libraries {
         let keys = run.stage.key_space(&format!("{}delayed", peer.name));
-        let site = Site::together(urls.clone(), keys);
+        let site = Site::together(deployment.clone(), keys);
         contenders.push((peer.name, (peer.make)(site).await?));
     }
     let mut entries = Vec::new();
@@ -69,7 +70,7 @@ pub(crate) async fn delay(run: &mut Run) -> Result<(), Fault> {
         let its = median(&ratios(&latency(peer), &ping));
         note += &format!("; {}: {its:.2}", peer.about.contender);
     }
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         "quorum acquire with two slow nodes, in round trips of a fast one",
         ratios(&latency(&entries[1]), &ping),
         note,

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::Fault;
 use crate::contenders::bare::Bare;
 use crate::contenders::routed::Routed;
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Contender, Load, Pace};
 use crate::peers::{Kind, Peer, Site};
@@ -65,22 +66,30 @@ impl Client {
             Self::Ringlock => String::new(),
             Self::Bare | Self::Peer(_) => format!("{NAMESPACE}:"),
         };
-        let site = Site::fleet(url, ROUTERS, Arc::new(KeySpace::new(&prefix, KEYS, 0.0)));
+        let site = Site::fleet(
+            Deployment::from_urls([url]),
+            ROUTERS,
+            Arc::new(KeySpace::new(&prefix, KEYS, 0.0)),
+        );
         match self {
             Self::Ringlock => {
-                site.contender(async |urls, keys| Routed::connect(&urls, 1, NAMESPACE, &keys).await)
-                    .await
+                site.contender(async |deployment, keys| {
+                    Routed::connect(&deployment, 1, NAMESPACE, &keys).await
+                })
+                .await
             }
             Self::Bare => {
-                site.contender(async |urls, keys| Bare::connect(&urls, None, keys).await)
-                    .await
+                site.contender(async |deployment, keys| {
+                    Bare::connect(&deployment, None, keys).await
+                })
+                .await
             }
             Self::Peer(peer) => (peer.make)(site).await,
         }
     }
 }
 
-pub(crate) async fn fleet(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn fleet(run: &mut Run<'_>) -> Result<(), Fault> {
     if !run.stage.owns_servers() {
         run.note("fleet: skipped, because it runs only on servers that the benchmark starts");
         return Ok(());
@@ -91,7 +100,7 @@ pub(crate) async fn fleet(run: &mut Run) -> Result<(), Fault> {
         ));
         return Ok(());
     }
-    // ringlock does not renew its leases in this scene either.
+    // ringlock sends no renewal for locks as short as these.
     let is_comparable = |peer: &&Peer| peer.kind == Kind::Library && !peer.renews;
     let mut clients = vec![Client::Ringlock, Client::Bare];
     clients.extend(run.peers.iter().filter(is_comparable).map(Client::Peer));
@@ -135,7 +144,7 @@ pub(crate) async fn fleet(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-fn compare(run: &mut Run, load: &str, own: &Entry, other: &Entry) {
+fn compare(run: &mut Run<'_>, load: &str, own: &Entry, other: &Entry) {
     let figures: [(&str, &str, Figure); 2] = [
         ("server CPU", "µs", |round| {
             round.server_us_per_pair.unwrap_or(f64::NAN)
@@ -152,7 +161,7 @@ fn compare(run: &mut Run, load: &str, own: &Entry, other: &Entry) {
     }
     for (what, unit, figure) in figures {
         let (own, other) = (own.series(figure), other.series(figure));
-        run.compare(Comparison::new(
+        run.compare(Comparison::lower_is_better(
             format!("{ROUTERS} routers, {load}: {what} per lock, against {name}"),
             ratios(&own, &other),
             format!("{:.1} against {:.1} {unit}", median(&own), median(&other)),

@@ -10,7 +10,7 @@ use crate::run::Run;
 
 const FOREIGN: &str = "other languages";
 
-pub(crate) async fn foreign(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn foreign(run: &mut Run<'_>) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
         return Ok(());
     }
@@ -29,7 +29,7 @@ pub(crate) async fn foreign(run: &mut Run) -> Result<(), Fault> {
             continue;
         }
         let keys = run.stage.key_space(program.name);
-        let contender = Arc::new(Foreign::new(program, &run.stage.urls(1), keys));
+        let contender = Arc::new(Foreign::new(program, &run.stage.deployment(1), keys));
         for &tasks in &run.tasks {
             let about = MeasurementId::new(FOREIGN, program.name, 1, 1);
             entries.push(run.entry(about, run.load(tasks), contender.clone())?);

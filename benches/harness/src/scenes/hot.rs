@@ -18,15 +18,15 @@ use crate::waiter_group::{Commands, WaiterGroup, WaiterStats, gather};
 
 const WAITERS: usize = 32;
 
-pub(crate) async fn hot(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn hot(run: &mut Run<'_>) -> Result<(), Fault> {
     let keys = std::sync::Arc::new(KeySpace::new("hot:", 1, 0.0));
     let namespace = run.stage.namespace("hot-local");
-    let own = Routed::connect(&run.stage.urls(1), 1, &namespace, &keys).await?;
-    let url = &run.stage.urls(1)[0];
+    let own = Routed::connect(&run.stage.deployment(1), 1, &namespace, &keys).await?;
+
     let list = if run.stage.is_in_memory() {
         None
     } else {
-        Some(SignalList::connect(url, &namespace, WAITERS).await?)
+        Some(SignalList::connect(&run.stage.deployment(1), &namespace, WAITERS).await?)
     };
     let (mut owns, mut lists) = (Vec::new(), Vec::new());
     run.progress.inc_length(run.plan.rounds as u64);
@@ -44,7 +44,7 @@ pub(crate) async fn hot(run: &mut Run) -> Result<(), Fault> {
     let of = |turns: &[WaiterStats], of: fn(&WaiterStats) -> f64| {
         turns.iter().map(of).collect::<Vec<_>>()
     };
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         format!("hot key, {WAITERS} waiters: p99 / p50 of the wait"),
         of(&owns, |turn| turn.p99_ms / turn.p50_ms),
         format!("p50 {:.1} ms", median(&of(&owns, |turn| turn.p50_ms))),
@@ -59,7 +59,7 @@ pub(crate) async fn hot(run: &mut Run) -> Result<(), Fault> {
         let ratio = median(&ratios(&changes, &its));
         note += &format!("; against a BLPOP port in one process: {ratio:.2}");
     }
-    run.compare(Comparison::new(
+    run.compare(Comparison::higher_is_better(
         format!("hot key, {WAITERS} waiters: holder changes/s"),
         changes,
         note,
@@ -67,7 +67,7 @@ pub(crate) async fn hot(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-async fn turn<L: Locker>(run: &mut Run, locker: &L) -> Result<WaiterStats, Fault> {
+async fn turn<L: Locker>(run: &mut Run<'_>, locker: &L) -> Result<WaiterStats, Fault> {
     let begin = now();
     // After each waiter's first lease, every waiter waits for all the others.
     let counted = begin + nanos(run.plan.warm_up + run.hot_hold * WAITERS as u32);
@@ -95,13 +95,13 @@ async fn turn<L: Locker>(run: &mut Run, locker: &L) -> Result<WaiterStats, Fault
 
 /// Counts the requests per change of the holder, in a separate turn, because
 /// MONITOR slows the server down.
-async fn requests(run: &mut Run, own: &Routed) -> Result<(), Fault> {
+async fn requests(run: &mut Run<'_>, own: &Routed) -> Result<(), Fault> {
     let Some(address) = run.stage.nodes[0].address.clone() else {
         return Ok(());
     };
     let probe = run.stage.probes(1);
-    let monitor = Monitor::start(&address)?;
     let before = probe[0].work()?;
+    let monitor = Monitor::start(&address)?;
     let begin = now();
     let waiter_group = WaiterGroup {
         first: 0,
@@ -111,15 +111,16 @@ async fn requests(run: &mut Run, own: &Routed) -> Result<(), Fault> {
         end: begin + nanos(run.plan.span * 2),
     };
     let mut history = gather(own, waiter_group).await?.into_history()?;
-    let executed = probe[0].work()?.since(&before).commands;
+
     tokio::time::sleep(Duration::from_millis(5)).await;
     let sent = monitor.stop()?;
+    let executed = probe[0].work()?.since(&before).commands;
     let stats = WaiterStats::new(&mut history, begin, u64::MAX);
     run.report.faults.add(&stats.faults);
     // The first holder has no predecessor: its grant is a change too.
     let changes = stats.changes + 1.0;
     let each = |count: u64| count as f64 / changes;
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         "hot key: requests per holder change (a script, an acquire by commands: one)",
         vec![each(sent.requests)],
         format!(
@@ -133,7 +134,7 @@ async fn requests(run: &mut Run, own: &Routed) -> Result<(), Fault> {
 }
 
 pub(crate) fn record(
-    run: &mut Run,
+    run: &mut Run<'_>,
     contender: &str,
     processes: usize,
     waiters: usize,

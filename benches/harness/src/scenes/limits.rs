@@ -52,7 +52,7 @@ const CLUSTERS: [(usize, usize, usize); 4] = [(1, 1, 1), (5, 1, 1), (5, 3, 1), (
 /// (nodes, restarted nodes) for other libraries, which lock every key on all nodes.
 const QUORUMS: [(usize, usize); 3] = [(1, 1), (5, 1), (5, 3)];
 
-pub(crate) async fn limits(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn limits(run: &mut Run<'_>) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
         return Ok(());
     }
@@ -70,16 +70,16 @@ pub(crate) async fn limits(run: &mut Run) -> Result<(), Fault> {
     for (nodes, restarted) in QUORUMS {
         let keys = || Arc::new(KeySpace::new("lock:", LOCKS, 0.0));
         if SEMAPHORE.is_installed() {
-            let (servers, urls) = start(nodes)?;
-            let semaphore = Foreign::new(SEMAPHORE, &urls, keys());
+            let (servers, deployment) = start(nodes)?;
+            let semaphore = Foreign::new(SEMAPHORE, &deployment, keys());
             let semaphore = Arc::new(semaphore.with_limit(SEMAPHORES.capacity));
             let name = SEMAPHORE.name.into();
             trials.push(
                 Trial::new(SEMAPHORES.name, name, semaphore, servers).restarting(0, restarted),
             );
         }
-        let (servers, urls) = start(nodes)?;
-        let scripted = Retrying(Scripted::new(&urls, keys(), writes)?);
+        let (servers, deployment) = start(nodes)?;
+        let scripted = Retrying(Scripted::new(&deployment, keys(), writes)?);
         let scripted = Arc::new(several(scripted, READ_WRITE));
         let name = "scripts like Redisson's".into();
         trials.push(Trial::new(READ_WRITE.name, name, scripted, servers).restarting(0, restarted));
@@ -91,14 +91,14 @@ pub(crate) async fn limits(run: &mut Run) -> Result<(), Fault> {
 
 /// Creates ringlock's trial for this kind of lock.
 async fn own<L: Locker>(
-    run: &Run,
+    run: &Run<'_>,
     kind: Kind,
     (nodes, replicas, restarted): (usize, usize, usize),
     locker: impl FnMut(Routed) -> L,
 ) -> Result<Trial, Fault> {
-    let (servers, urls) = start(nodes)?;
+    let (servers, deployment) = start(nodes)?;
     let keys = Arc::new(KeySpace::new("lock:", LOCKS, 0.0));
-    let fleet = Fleet::connect(&urls, &["limits"; ROUTERS], &keys, |config| {
+    let fleet = Fleet::connect(&deployment, &["limits"; ROUTERS], &keys, |config| {
         configure(run, replicas, config);
         config.router.shared_leases = true;
         config.permits.push(PermitLimit {

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use crate::Fault;
 use crate::contenders::routed::Routed;
+use crate::contenders::rslock::RSLOCK;
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load, Pace, Turn};
+use crate::peers::Site;
 use crate::report::Timeline;
 use crate::run::Run;
 use crate::servers::Server;
@@ -17,7 +20,7 @@ const NODES: usize = 5;
 const BUCKETS: usize = 40;
 
 /// How many times longer the turns of this scene are than those of others.
-const STRETCH: u32 = 5;
+const STRETCH: u32 = 2;
 
 /// The acquire timeout, which keys of the dead node run into.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -28,8 +31,17 @@ const TASKS: usize = 1024;
 /// Arrivals per second.
 const RATE: f64 = 2000.0;
 
-pub(crate) async fn loss(run: &mut Run) -> Result<(), Fault> {
-    for (name, replicas) in [("sharded", 1), ("quorum of 5", NODES)] {
+pub(crate) async fn loss(run: &mut Run<'_>) -> Result<(), Fault> {
+    let mut modes = vec![("sharded".to_owned(), Some(1))];
+    if let Some(replicas) = run
+        .workload
+        .quorum(NODES)
+        .filter(|&replicas| replicas <= NODES)
+    {
+        modes.push((format!("quorum of {replicas}"), Some(replicas)));
+    }
+    modes.push((format!("{} on all five", RSLOCK.name), None));
+    for (name, replicas) in modes {
         // Separate servers: those of the stage must stay alive.
         let mut servers = Vec::new();
         while servers.len() < NODES {
@@ -40,15 +52,27 @@ pub(crate) async fn loss(run: &mut Run) -> Result<(), Fault> {
         }
         run.progress.inc_length(1);
         run.progress.set_message(format!("node loss: {name}"));
-        let urls: Vec<String> = servers.iter().map(Server::url).collect();
-        let keys = Arc::new(KeySpace::new("lock:", run.stage.keys, 0.0));
-        let routed =
-            Routed::connect_with(&urls, replicas, "loss", &keys, Some(ACQUIRE_TIMEOUT)).await?;
-        let checked = Checked::new(routed, keys);
+        let deployment = Deployment::from_urls(servers.iter().map(Server::url));
+        let keys = Arc::new(KeySpace::new("lock:", 100 * TASKS, 0.0));
+        let checked: Arc<dyn Contender> = match replicas {
+            Some(replicas) => {
+                let routed = Routed::connect_with(
+                    &deployment,
+                    replicas,
+                    "loss",
+                    &keys,
+                    Some(ACQUIRE_TIMEOUT),
+                );
+                Arc::new(Checked::new(routed.await?, keys))
+            }
+            None => (RSLOCK.make)(Site::together(deployment, keys)).await?,
+        };
         let load = Load {
-            span: run.plan.span * STRETCH,
+            warm_up: run.plan.warm_up,
             pace: Pace::Open(RATE),
-            ..run.load(TASKS)
+            // rslock has no timeout of its own.
+            limit: replicas.is_none().then_some(ACQUIRE_TIMEOUT),
+            ..Load::closed(TASKS, run.plan.span * STRETCH)
         };
         let dies = load.warm_up + load.span / 2;
         let kill = async {
@@ -57,10 +81,13 @@ pub(crate) async fn loss(run: &mut Run) -> Result<(), Fault> {
         };
         let (turn, ()) = tokio::join!(checked.turn(&load), kill);
         let turn = turn?;
+        if turn.samples.is_empty() {
+            return Err(format!("loss, {name}: no lock was granted").into());
+        }
         run.report.faults.add(&checked.faults());
         run.report
             .timelines
-            .push(timeline(name, &turn, &load, dies));
+            .push(timeline(&name, &turn, &load, dies));
         run.progress.inc(1);
     }
     Ok(())

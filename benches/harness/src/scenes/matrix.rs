@@ -27,7 +27,7 @@ const SHARES: [f64; 3] = [0.0, 0.01, 0.1];
 /// Tasks of the scene with a hot key.
 const SHARE_TASKS: usize = 64;
 
-fn plan(run: &Run) -> Plan {
+fn plan(run: &Run<'_>) -> Plan {
     Plan {
         rounds: run.plan.rounds.min(ROUNDS),
         ..run.plan
@@ -35,7 +35,7 @@ fn plan(run: &Run) -> Plan {
 }
 
 /// The numbers of nodes and replicas that are compared.
-fn clusters(run: &Run) -> Vec<(usize, usize)> {
+fn clusters(run: &Run<'_>) -> Vec<(usize, usize)> {
     let all = [
         (1, 1),
         (2, 1),
@@ -50,11 +50,17 @@ fn clusters(run: &Run) -> Vec<(usize, usize)> {
     let modes = if run.is_full { &all[..] } else { &few[..] };
     let most = run.stage.nodes.len();
     let fitting = modes.iter().filter(|(nodes, _)| *nodes <= most);
-    fitting.copied().collect()
+    let mut clusters: Vec<_> = fitting.copied().collect();
+    for replicas in [1].into_iter().chain(run.workload.quorum(most)) {
+        if !clusters.contains(&(most, replicas)) {
+            clusters.push((most, replicas));
+        }
+    }
+    clusters
 }
 
 /// Throughput by nodes and tasks.
-pub(crate) async fn modes(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn modes(run: &mut Run<'_>) -> Result<(), Fault> {
     let mut entries = Vec::new();
     for (nodes, replicas) in clusters(run) {
         for tasks in run.tasks.clone() {
@@ -67,46 +73,46 @@ pub(crate) async fn modes(run: &mut Run) -> Result<(), Fault> {
 }
 
 /// The grants of each node in sharded mode, compared with its weight.
-async fn balance(run: &mut Run) -> Result<(), Fault> {
-    let nodes = run.stage.nodes.len().min(5);
+async fn balance(run: &mut Run<'_>) -> Result<(), Fault> {
+    let nodes = run.stage.nodes.len();
     let owners = run.stage.owners(nodes).await?;
     let (_, contender) = run.stage.routed(nodes, 1).await?;
     let grants = contender.grants(&owners);
     let all = grants.iter().sum::<u64>().max(1) as f64;
+    let configured = run.stage.deployment(nodes).config.nodes;
+    let weights: f64 = configured.iter().map(|node| f64::from(node.weight)).sum();
     run.report.balance = grants
         .iter()
         .enumerate()
         .map(|(index, &grants)| Balance {
             node: format!("node-{}", index + 1),
             granted: grants as f64 / all,
-            weight: 1.0 / nodes as f64,
+            weight: f64::from(configured[index].weight) / weights,
         })
         .collect();
     Ok(())
 }
 
 /// Latency from the intended start, at given rates.
-pub(crate) async fn open(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn open(run: &mut Run<'_>) -> Result<(), Fault> {
     let mut entries = Vec::new();
-    let most = run.stage.nodes.len().min(5);
+    let most = run.stage.nodes.len();
     for rate in run.rates.clone() {
-        for replicas in [1, if most >= 5 { 5 } else { most.min(3) | 1 }] {
+        for replicas in [1].into_iter().chain(run.workload.quorum(most)) {
             let load = Load {
                 pace: Pace::Open(rate),
                 ..run.load(OPEN_TASKS)
             };
-            if replicas <= most {
-                entries.push(run.ringlock(OPEN, most, replicas, load).await?);
-            }
+            entries.push(run.ringlock(OPEN, most, replicas, load).await?);
         }
     }
     run.compete(plan(run), &mut entries).await
 }
 
 /// A part of the draws goes to one key.
-pub(crate) async fn hot_share(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn hot_share(run: &mut Run<'_>) -> Result<(), Fault> {
     let mut entries = Vec::new();
-    let most = run.stage.nodes.len().min(5);
+    let most = run.stage.nodes.len();
     for replicas in [1, 3].into_iter().filter(|&replicas| replicas <= most) {
         let (routed, _) = run.stage.routed(most, replicas).await?;
         for share in SHARES {

@@ -27,7 +27,7 @@ const WAITERS: usize = 8;
 /// The time between the order and the start of a turn.
 const START_DELAY: Duration = Duration::from_millis(5);
 
-pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn processes(run: &mut Run<'_>) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
         run.note("processes: skipped, because processes cannot share in-memory nodes");
         return Ok(());
@@ -37,7 +37,7 @@ pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
     // Initialize the cluster before the workers connect.
     let keys = Arc::new(KeySpace::new("hot:", 1, 0.0));
     let namespace = run.stage.namespace("hot");
-    let parent = Routed::connect(&run.stage.urls(1), 1, &namespace, &keys).await?;
+    let parent = Routed::connect(&run.stage.deployment(1), 1, &namespace, &keys).await?;
     let mut own = start(run, Protocol::Ringlock, Wiring::Shared)?;
     let mut list = start(run, Protocol::SignalList, Wiring::Shared)?;
     let (mut owns, mut lists) = (Vec::new(), Vec::new());
@@ -51,7 +51,7 @@ pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
     let changes = |turns: &[WaiterStats]| -> Vec<f64> {
         turns.iter().map(|turn| turn.changes_per_s).collect()
     };
-    run.compare(Comparison::new(
+    run.compare(Comparison::higher_is_better(
         format!(
             "hot key, {PROCESSES} processes x {WAITERS} waiters: holder changes/s, against a BLPOP port"
         ),
@@ -66,7 +66,7 @@ pub(crate) async fn processes(run: &mut Run) -> Result<(), Fault> {
 }
 
 /// Runs the same waiters with each process in a cluster of its own.
-async fn control(run: &mut Run) -> Result<(), Fault> {
+async fn control(run: &mut Run<'_>) -> Result<(), Fault> {
     if run.hot_hold.is_zero() {
         run.note("holds of no duration cannot overlap: set --hot-hold to test mutual exclusion");
         return Ok(());
@@ -87,10 +87,13 @@ async fn control(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-fn start(run: &Run, protocol: Protocol, wiring: Wiring) -> Result<Vec<Worker>, Fault> {
+fn start(run: &Run<'_>, protocol: Protocol, wiring: Wiring) -> Result<Vec<Worker>, Fault> {
+    let deployment = run.stage.deployment(1);
+    let url = deployment.urls()?.remove(0);
     Worker::start_all((0..PROCESSES).map(|process| Task {
         protocol,
-        url: run.stage.nodes[0].url.clone(),
+        url: url.clone(),
+        tls: deployment.config.tls.clone(),
         namespace: match wiring {
             Wiring::Shared => run.stage.namespace("hot"),
             Wiring::Isolated => run.stage.own_namespace("hot"),
@@ -102,7 +105,7 @@ fn start(run: &Run, protocol: Protocol, wiring: Wiring) -> Result<Vec<Worker>, F
 }
 
 /// Runs all processes at once, from the same instant on.
-fn turn(run: &mut Run, workers: &mut [Worker]) -> Result<WaiterStats, Fault> {
+fn turn(run: &mut Run<'_>, workers: &mut [Worker]) -> Result<WaiterStats, Fault> {
     let begin = now() + nanos(START_DELAY);
     let counted = begin + nanos(run.plan.warm_up);
     let end = counted + nanos(run.plan.span * 2);
@@ -119,14 +122,14 @@ fn turn(run: &mut Run, workers: &mut [Worker]) -> Result<WaiterStats, Fault> {
 }
 
 /// Reports fairness and the server's cost per holder change.
-fn fairness(run: &mut Run, owns: &[WaiterStats], lists: &[WaiterStats]) {
+fn fairness(run: &mut Run<'_>, owns: &[WaiterStats], lists: &[WaiterStats]) {
     let what = format!("hot key, {PROCESSES} processes x {WAITERS} waiters");
     let others = PROCESSES * WAITERS - 1;
     let of = |turns: &[WaiterStats], figure: fn(&WaiterStats) -> f64| -> Vec<f64> {
         turns.iter().map(figure).collect()
     };
     let [own_p99, list_p99] = [owns, lists].map(|turns| of(turns, |turn| turn.p99_ms));
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         format!("{what}: p99 wait, against a BLPOP port"),
         ratios(&own_p99, &list_p99),
         format!(
@@ -135,25 +138,29 @@ fn fairness(run: &mut Run, owns: &[WaiterStats], lists: &[WaiterStats]) {
             median(&list_p99)
         ),
     ));
-    let mut compare = |text: String, figure: fn(&WaiterStats) -> f64, note: String| {
+    type Make = fn(String, Vec<f64>, String) -> Comparison;
+    let mut compare = |make: Make, text: String, figure: fn(&WaiterStats) -> f64, note: String| {
         let its = median(&of(lists, figure));
-        run.compare(Comparison::new(
+        run.compare(make(
             format!("{what}: {text}"),
             of(owns, figure),
             format!("BLPOP port {its:.2}{note}"),
         ));
     };
     compare(
+        Comparison::higher_is_better,
         "Jain's index of the grants".into(),
         |turn| turn.jain,
         String::new(),
     );
     compare(
+        Comparison::lower_is_better,
         "most grants to others while one waits".into(),
         |turn| turn.bypasses,
         format!("; first come, first served: {others}"),
     );
     compare(
+        Comparison::higher_is_better,
         "share of the time that it is held".into(),
         |turn| turn.changes_per_s * turn.hold_us / 1e6,
         "; the upper bound is 1".into(),
@@ -163,6 +170,7 @@ fn fairness(run: &mut Run, owns: &[WaiterStats], lists: &[WaiterStats]) {
         commands.map_or_else(String::new, Commands::breakdown)
     };
     compare(
+        Comparison::lower_is_better,
         "commands executed per holder change, in scripts too".into(),
         |turn| {
             turn.commands
@@ -182,7 +190,7 @@ fn histories(workers: &mut [Worker]) -> Result<Vec<Grant>, Fault> {
 }
 
 /// Counts the waiters' commands while another process holds the key.
-async fn polls(run: &mut Run, parent: &Routed, workers: &mut [Worker]) -> Result<(), Fault> {
+async fn polls(run: &mut Run<'_>, parent: &Routed, workers: &mut [Worker]) -> Result<(), Fault> {
     let Some(address) = run.stage.nodes[0].address.clone() else {
         return Ok(());
     };
@@ -217,7 +225,7 @@ async fn polls(run: &mut Run, parent: &Routed, workers: &mut [Worker]) -> Result
     });
     let stats = WaiterStats::new(&mut history, begin, u64::MAX);
     run.report.faults.add(&stats.faults);
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         "polls per process and second while another process holds the key",
         vec![sent.attempts() as f64 / PROCESSES as f64 / watched.as_secs_f64()],
         format!(

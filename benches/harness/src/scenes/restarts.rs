@@ -16,7 +16,9 @@ use crate::Fault;
 use crate::checker::Faults;
 use crate::contenders::fleet::{Fleet, ROUTERS};
 use crate::contenders::foreign::{Foreign, PROGRAMS};
+use crate::contenders::routed::Guarded;
 use crate::control::Control;
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load, Pace, Turn};
 use crate::peers::{Kind, Site};
@@ -45,53 +47,58 @@ const MIN_PAIR_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time between the starts of two trials: servers that restart together take longer.
 const STAGGER_DELAY: Duration = Duration::from_millis(100);
 
-pub(crate) async fn restarts(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn restarts(run: &mut Run<'_>) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
         return Ok(());
     }
     let keys = || Arc::new(KeySpace::new("lock:", KEYS, 0.0));
     let mut trials = Vec::new();
     for nodes in [1, 5] {
-        let (servers, urls) = start(nodes)?;
+        let (servers, deployment) = start(nodes)?;
         let keys_of_own = keys();
-        let fleet = Fleet::connect(&urls, &["restarts"; ROUTERS], &keys_of_own, |config| {
-            configure(run, nodes, config);
-        });
-        let contender = Arc::new(Checked::new(fleet.await?, keys_of_own));
+        let fleet = Fleet::connect(
+            &deployment,
+            &["restarts"; ROUTERS],
+            &keys_of_own,
+            |config| {
+                configure(run, nodes, config);
+            },
+        );
+        let contender = Arc::new(Checked::new(fleet.await?.map(Guarded), keys_of_own));
         let trial = Trial::new(LOCK, mode_name(nodes), contender, servers);
         trials.push(trial.own(nodes));
         for peer in run.peers.iter().filter(|peer| peer.kind == Kind::Library) {
-            let (servers, urls) = start(nodes)?;
-            let contender = (peer.make)(Site::together(urls, keys())).await?;
+            let (servers, deployment) = start(nodes)?;
+            let contender = (peer.make)(Site::together(deployment, keys())).await?;
             trials.push(Trial::new(LOCK, peer.name.into(), contender, servers));
         }
     }
     for program in PROGRAMS.into_iter().filter(|it| it.is_installed()) {
-        let (servers, urls) = start(1)?;
-        let contender = Arc::new(Foreign::new(program, &urls, keys()));
+        let (servers, deployment) = start(1)?;
+        let contender = Arc::new(Foreign::new(program, &deployment, keys()));
         trials.push(Trial::new(LOCK, program.name.into(), contender, servers));
     }
     play(run, "restarts", trials).await
 }
 
 /// Applies the settings that all of ringlock's trials share.
-pub(super) fn configure(run: &Run, replicas: usize, config: &mut Config) {
+pub(super) fn configure(run: &Run<'_>, replicas: usize, config: &mut Config) {
     config.router.replicas = replicas;
     config.router.max_ttl = run.max_ttl.unwrap_or(config.router.max_ttl);
 }
 
 /// Returns how long ringlock pauses the keys of a node that lost its data.
-fn pause(run: &Run) -> Duration {
+fn pause(run: &Run<'_>) -> Duration {
     let mut config = Config::default();
     configure(run, 1, &mut config);
     config.router.max_ttl + config.router.view_lease
 }
 
-/// Servers, and their URLs.
-pub(super) fn start(nodes: usize) -> Result<(Vec<Server>, Vec<String>), Fault> {
+/// Starts the servers of one trial.
+pub(super) fn start(nodes: usize) -> Result<(Vec<Server>, Deployment), Fault> {
     let servers = Server::start_all(nodes)?;
-    let urls = servers.iter().map(Server::url).collect();
-    Ok((servers, urls))
+    let deployment = Deployment::from_urls(servers.iter().map(Server::url));
+    Ok((servers, deployment))
 }
 
 /// A contender and the servers that restart under it.
@@ -259,7 +266,7 @@ fn delete_locks(server: &mut Server) -> Result<(), Fault> {
 
 /// Runs all controls at the same time, then all trials: their tasks mostly wait.
 pub(super) async fn play(
-    run: &mut Run,
+    run: &mut Run<'_>,
     scene: &'static str,
     trials: Vec<Trial>,
 ) -> Result<(), Fault> {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::Fault;
 use crate::contenders::routed::{Routed, outcome};
+use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Locker as _, ReleaseOutcome};
 use crate::probe::Probe;
@@ -17,17 +18,18 @@ use crate::statistics::ratios;
 const ROUND_TRIP_DELAY: Duration = Duration::from_millis(20);
 const KEYS: usize = 10;
 
-pub(crate) async fn round_trips(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn round_trips(run: &mut Run<'_>) -> Result<(), Fault> {
     let Some(address) = &run.stage.nodes[0].address else {
         run.note("round-trips: skipped, because it needs a node of the form redis://host:port");
         return Ok(());
     };
     let proxy = Proxy::tcp(address, proxy::Mode::Slow(ROUND_TRIP_DELAY / 2))?;
-    let (urls, probe) = ([proxy.url()], Probe::connect(&proxy.url())?);
+    let deployment = Deployment::from_urls([proxy.url()]);
+    let probe = Probe::connect(&proxy.url())?;
     let keys = Arc::new(KeySpace::new("lock:", KEYS, 0.0));
     let namespace = run.stage.own_namespace("round-trips");
     // Initializes the cluster, so that the measured routers only join it.
-    let _first = Routed::connect(&run.stage.urls(1), 1, &namespace, &keys).await?;
+    let _first = Routed::connect(&run.stage.deployment(1), 1, &namespace, &keys).await?;
     run.progress.inc_length(run.plan.rounds as u64);
     run.progress.set_message("round trips");
     let [mut pings, mut connects, mut acquires, mut releases] = [const { Vec::new() }; 4];
@@ -35,7 +37,7 @@ pub(crate) async fn round_trips(run: &mut Run) -> Result<(), Fault> {
         let ping = async { probe.query::<()>(&redis::cmd("PING")) };
         timed(&mut pings, ping).await?;
         let first_lock = async {
-            let routed = Routed::connect(&urls, 1, &namespace, &keys).await?;
+            let routed = Routed::connect(&deployment, 1, &namespace, &keys).await?;
             routed.acquire(0, 0).await.map(|lease| (routed, lease))
         };
         let (routed, lease) = timed(&mut connects, first_lock).await?;
@@ -60,7 +62,7 @@ pub(crate) async fn round_trips(run: &mut Run) -> Result<(), Fault> {
         (format!("acquire_all of {KEYS} free keys"), acquires),
         (format!("release of {KEYS} keys"), releases),
     ] {
-        run.compare(Comparison::new(
+        run.compare(Comparison::lower_is_better(
             format!("round trips: {what}"),
             ratios(&seconds, &pings),
             format!("one node, {} ms round trip", ROUND_TRIP_DELAY.as_millis()),

@@ -15,15 +15,15 @@ use crate::statistics::{median, ratios};
 
 const SHARED: &str = "shared leases";
 
-pub(crate) async fn shared(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn shared(run: &mut Run<'_>) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
         return Ok(());
     }
     // Each task needs keys of its own: the checker would report two readers as an overlap.
     let count = run.tasks.iter().copied().fold(run.stage.keys, usize::max);
     let keys = Arc::new(KeySpace::new("lock:", count, 0.0));
-    let (urls, namespace) = (run.stage.urls(1), run.stage.own_namespace("shared"));
-    let routed = Routed::configured(&urls, &namespace, &keys, |config| {
+    let (deployment, namespace) = (run.stage.deployment(1), run.stage.own_namespace("shared"));
+    let routed = Routed::configured(&deployment, &namespace, &keys, |config| {
         config.router.shared_leases = true;
     })
     .await?;
@@ -48,7 +48,7 @@ pub(crate) async fn shared(run: &mut Run) -> Result<(), Fault> {
             run.note(format!("{SHARED}, {tasks}: no ratio, because calls failed"));
             continue;
         }
-        run.compare(Comparison::new(
+        run.compare(Comparison::lower_is_better(
             format!(
                 "server CPU of a shared lease of a free key, {tasks}, against an exclusive one"
             ),

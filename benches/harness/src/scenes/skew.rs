@@ -25,7 +25,7 @@ const TASKS: [usize; 2] = [64, 1024];
 /// A contender and its name.
 type Named = (String, Arc<dyn Contender>);
 
-pub(crate) async fn skew(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn skew(run: &mut Run<'_>) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
         return Ok(());
     }
@@ -52,7 +52,7 @@ pub(crate) async fn skew(run: &mut Run) -> Result<(), Fault> {
 }
 
 /// Connects all contenders, ringlock first.
-async fn contenders(run: &mut Run, nodes: usize) -> Result<Vec<Named>, Fault> {
+async fn contenders(run: &mut Run<'_>, nodes: usize) -> Result<Vec<Named>, Fault> {
     let keys = run.stage.skewed_key_space("skew", EXPONENT);
     let (routed, _) = run.stage.routed(nodes, 1).await?;
     let own = Checked::new(routed.with_keys(&keys), keys);
@@ -62,8 +62,8 @@ async fn contenders(run: &mut Run, nodes: usize) -> Result<Vec<Named>, Fault> {
         nodes => Some(run.stage.owners(nodes).await?),
     };
     let keys = run.stage.skewed_key_space("skew-bare", EXPONENT);
-    let urls = run.stage.urls(nodes);
-    let bare = Bare::connect(&urls, owners.clone(), Arc::clone(&keys)).await?;
+    let deployment = run.stage.deployment(nodes);
+    let bare = Bare::connect(&deployment, owners.clone(), Arc::clone(&keys)).await?;
     let bare = Checked::new(Retrying(bare), keys);
     all.push(("bare redis crate".into(), Arc::new(bare)));
     // A quick run has no time for more.
@@ -72,8 +72,8 @@ async fn contenders(run: &mut Run, nodes: usize) -> Result<Vec<Named>, Fault> {
             .stage
             .skewed_key_space(&format!("skew-{}", peer.name), EXPONENT);
         let site = match owners.clone() {
-            None => Site::together(urls.clone(), keys),
-            Some(owners) => Site::sharded(urls.clone(), owners, keys),
+            None => Site::together(deployment.clone(), keys),
+            Some(owners) => Site::sharded(deployment.clone(), owners, keys),
         };
         all.push((peer.name.into(), (peer.make)(site).await?));
     }
@@ -81,7 +81,7 @@ async fn contenders(run: &mut Run, nodes: usize) -> Result<Vec<Named>, Fault> {
 }
 
 async fn compare(
-    run: &mut Run,
+    run: &mut Run<'_>,
     contenders: &[Named],
     nodes: usize,
     tasks: usize,
@@ -101,7 +101,7 @@ async fn compare(
     let what = format!("Zipf {EXPONENT}, {}, {}", count_of(nodes), tasks_of(tasks));
     let throughput = Entry::throughput;
     if let Some(other) = best(others.iter()) {
-        run.compare(Comparison::new(
+        run.compare(Comparison::higher_is_better(
             format!("{what}: goodput against the best of the others"),
             ratios(&throughput(own), &throughput(other)),
             format_medians(others, |entry| ratios(&throughput(own), &throughput(entry))),
@@ -109,14 +109,14 @@ async fn compare(
     }
     if let Some(ceiling) = ceiling.first() {
         let share = |entry: &Entry| ratios(&throughput(entry), &throughput(ceiling));
-        run.compare(Comparison::new(
+        run.compare(Comparison::higher_is_better(
             format!("{what}: goodput against the ceiling, which draws evenly"),
             share(own),
             format_medians(others, share),
         ));
     }
     let spread = |entry: &Entry| entry.series(|round| round.acquire_p99_us / round.acquire_p50_us);
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         format!("{what}: p99 / p50 of an acquire"),
         spread(own),
         format_medians(others, spread),

@@ -22,9 +22,9 @@ const HOLD: Duration = Duration::from_millis(50);
 
 /// The scene has one long turn, because a call times out only after 10 s. This factor makes the
 /// default turn last 30 s.
-const TURN_FACTOR: u32 = 75;
+const TURN_FACTOR: u32 = 15;
 
-pub(crate) async fn starvation(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn starvation(run: &mut Run<'_>) -> Result<(), Fault> {
     if run.stage.is_in_memory() {
         run.note("starvation: skipped, because processes cannot share in-memory nodes");
         return Ok(());
@@ -34,7 +34,7 @@ pub(crate) async fn starvation(run: &mut Run) -> Result<(), Fault> {
     // Initializes the cluster before the workers connect.
     let keys = Arc::new(KeySpace::new("hot:", 1, 0.0));
     let namespace = run.stage.namespace(STARVATION);
-    let _first = Routed::connect(&run.stage.urls(1), 1, &namespace, &keys).await?;
+    let _first = Routed::connect(&run.stage.deployment(1), 1, &namespace, &keys).await?;
     let duration = run.plan.span * TURN_FACTOR;
     let (log, stats) = turn(&mut start(run, Wiring::Shared)?, duration)?;
     if log.history.is_empty() {
@@ -44,12 +44,12 @@ pub(crate) async fn starvation(run: &mut Run) -> Result<(), Fault> {
     hot::record(run, "ringlock", PROCESSES, 1, &[stats]);
     let what = format!("{PROCESSES} processes holding {} ms", HOLD.as_millis());
     let fair_wait = HOLD.as_secs_f64() * (PROCESSES - 1) as f64;
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         format!("{what}: longest wait in seconds"),
         vec![log.longest_wait().as_secs_f64()],
         format!("includes calls that timed out; first come, first served: {fair_wait:.2}"),
     ));
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         format!("{what}: timeouts in {} s", duration.as_secs_f64()),
         vec![log.timeouts.len() as f64],
         format!("{} grants", log.history.len()),
@@ -65,10 +65,13 @@ pub(crate) async fn starvation(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-fn start(run: &Run, wiring: Wiring) -> Result<Vec<Worker>, Fault> {
+fn start(run: &Run<'_>, wiring: Wiring) -> Result<Vec<Worker>, Fault> {
+    let deployment = run.stage.deployment(1);
+    let url = deployment.urls()?.remove(0);
     Worker::start_all((0..PROCESSES).map(|process| Task {
         protocol: Protocol::Ringlock,
-        url: run.stage.nodes[0].url.clone(),
+        url: url.clone(),
+        tls: deployment.config.tls.clone(),
         namespace: match wiring {
             Wiring::Shared => run.stage.namespace(STARVATION),
             Wiring::Isolated => run.stage.own_namespace(STARVATION),

@@ -18,7 +18,7 @@ const ONE_NODE: &str = "one node";
 const FIVE_SHARDED: &str = "five nodes sharded";
 const FIVE_QUORUM: &str = "five-node quorum";
 
-pub(crate) async fn one_node(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn one_node(run: &mut Run<'_>) -> Result<(), Fault> {
     let mut own = Vec::new();
     for tasks in run.tasks.clone() {
         let load = run.load(tasks);
@@ -44,7 +44,7 @@ pub(crate) async fn one_node(run: &mut Run) -> Result<(), Fault> {
     let (ceiling, peers) = rest.split_at(ceiling);
     if let (Some(own), [ceiling, one_thread]) = (own.last(), ceiling) {
         for (own, runtime) in [(own, ""), (one_thread, " on one thread")] {
-            run.compare(Comparison::new(
+            run.compare(Comparison::higher_is_better(
                 format!(
                     "one node, {}{runtime}, against the server's own ceiling",
                     tasks_of(own.load.tasks)
@@ -55,7 +55,7 @@ pub(crate) async fn one_node(run: &mut Run) -> Result<(), Fault> {
         }
     }
     for (own, bare) in own.iter().zip(bare) {
-        run.compare(Comparison::new(
+        run.compare(Comparison::higher_is_better(
             format!(
                 "one node, {}, against the bare redis crate",
                 tasks_of(own.load.tasks)
@@ -70,7 +70,7 @@ pub(crate) async fn one_node(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-pub(crate) async fn five_nodes(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn five_nodes(run: &mut Run<'_>) -> Result<(), Fault> {
     let nodes = run.stage.nodes.len().min(5);
     if nodes < 2 || run.stage.is_in_memory() {
         return Ok(());
@@ -81,7 +81,7 @@ pub(crate) async fn five_nodes(run: &mut Run) -> Result<(), Fault> {
     let bare = bare_entry(run, FIVE_SHARDED, nodes, tasks).await?;
     let mut entries = [own, bare];
     run.compete(run.plan, &mut entries).await?;
-    run.compare(Comparison::new(
+    run.compare(Comparison::higher_is_better(
         format!(
             "{nodes} nodes sharded, {}, against the bare redis crate with the same owners",
             tasks_of(tasks)
@@ -92,7 +92,7 @@ pub(crate) async fn five_nodes(run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-pub(crate) async fn quorum(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn quorum(run: &mut Run<'_>) -> Result<(), Fault> {
     if run.stage.nodes.len() < 5 || run.peers.is_empty() || run.stage.is_in_memory() {
         return Ok(());
     }
@@ -113,7 +113,7 @@ pub(crate) async fn quorum(run: &mut Run) -> Result<(), Fault> {
 
 /// Compares ringlock with the named peer, each at its best task count.
 pub(crate) fn best_against_best(
-    run: &mut Run,
+    run: &mut Run<'_>,
     what: &str,
     own: &[Entry],
     peers: &[Entry],
@@ -123,7 +123,7 @@ pub(crate) fn best_against_best(
     let (Some(own), Some(best)) = (best(own.iter()), best(its)) else {
         return;
     };
-    run.compare(Comparison::new(
+    run.compare(Comparison::higher_is_better(
         format!("{what}, against {name}, the best of each"),
         ratios(&own.throughput(), &best.throughput()),
         format!("{} tasks against {}", own.load.tasks, best.load.tasks),
@@ -131,7 +131,7 @@ pub(crate) fn best_against_best(
 }
 
 pub(crate) async fn bare_entry(
-    run: &mut Run,
+    run: &mut Run<'_>,
     scene: &'static str,
     nodes: usize,
     tasks: usize,
@@ -143,7 +143,7 @@ pub(crate) async fn bare_entry(
 
 /// Creates the ceiling entry for the first `nodes` nodes. `tasks` only labels the result.
 pub(crate) fn ceiling_entry(
-    run: &mut Run,
+    run: &mut Run<'_>,
     scene: &'static str,
     nodes: usize,
     tasks: usize,
@@ -163,11 +163,15 @@ pub(crate) fn ceiling_entry(
 }
 
 /// ringlock on the first node, in a runtime of one thread.
-async fn one_thread_entry(run: &Run, scene: &'static str, tasks: usize) -> Result<Entry, Fault> {
-    let (urls, keys) = (run.stage.urls(1), run.stage.lock_keys());
+async fn one_thread_entry(
+    run: &Run<'_>,
+    scene: &'static str,
+    tasks: usize,
+) -> Result<Entry, Fault> {
+    let (deployment, keys) = (run.stage.deployment(1), run.stage.lock_keys());
     let namespace = run.stage.namespace("one-thread");
     let contender = OneThread::start(async move {
-        let routed = Routed::connect(&urls, 1, &namespace, &keys).await?;
+        let routed = Routed::connect(&deployment, 1, &namespace, &keys).await?;
         Ok(Arc::new(Checked::new(routed, keys)) as Arc<dyn Contender>)
     });
     let about = MeasurementId::new(scene, "ringlock, one thread", 1, 1);
@@ -176,7 +180,7 @@ async fn one_thread_entry(run: &Run, scene: &'static str, tasks: usize) -> Resul
 
 /// The peers that can lock `nodes` nodes together.
 pub(crate) async fn peer_entries(
-    run: &Run,
+    run: &Run<'_>,
     scene: &'static str,
     nodes: usize,
 ) -> Result<Vec<Entry>, Fault> {
@@ -184,7 +188,7 @@ pub(crate) async fn peer_entries(
     let fitting = |peer: &&Peer| nodes == 1 || peer.kind == Kind::Library;
     for peer in run.peers.iter().filter(fitting) {
         let keys = run.stage.key_space(&format!("{}{nodes}", peer.name));
-        let site = Site::together(run.stage.urls(nodes), keys);
+        let site = Site::together(run.stage.deployment(nodes), keys);
         let contender = (peer.make)(site).await?;
         for &tasks in &run.tasks {
             let about = MeasurementId::new(scene, peer.name, nodes, nodes);

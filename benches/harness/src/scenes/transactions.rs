@@ -17,7 +17,7 @@ use crate::load::{Checked, Contender, Load, Locker, ReleaseOutcome};
 use crate::monitor::Monitor;
 use crate::occupancy::{Counted, Occupancy};
 use crate::report::comparison::Comparison;
-use crate::rounds::{Entry, Figure, MeasurementId, Plan};
+use crate::rounds::{Entry, Figure, MeasurementId};
 use crate::run::{Run, mode_name};
 use crate::workloads::{ALL, Rows, Workload};
 
@@ -25,9 +25,6 @@ const WORKERS: usize = 64;
 
 /// How long a transaction takes without its locks.
 const WORK: Duration = Duration::from_millis(1);
-
-/// Long enough for a few hundred transactions per worker.
-const TURN: Duration = Duration::from_millis(500);
 
 /// The lease retention time, in the modes that retain.
 const RETAIN: Duration = Duration::from_secs(1);
@@ -69,24 +66,19 @@ const MODES: [Mode; 5] = [
     },
 ];
 
-pub(crate) async fn transactions(run: &mut Run) -> Result<(), Fault> {
-    let plan = Plan {
-        span: run.plan.span.max(TURN),
-        ..run.plan
-    };
+pub(crate) async fn transactions(run: &mut Run<'_>) -> Result<(), Fault> {
     let mut modes = if run.is_full { &MODES[..] } else { &MODES[..2] }.to_vec();
     modes.retain(|mode| mode.replicas <= run.stage.nodes.len());
     for workload in ALL {
         let mut entries = Vec::new();
         for &mode in &modes {
-            entries.push(entry(run, &plan, workload, mode, Wiring::Shared).await?);
+            entries.push(entry(run, workload, mode, Wiring::Shared).await?);
         }
         // Runs first, so that violations in these turns are counted too.
         requests(run, workload, &entries).await?;
-        run.compete(plan, &mut entries).await?;
+        run.compete(run.plan, &mut entries).await?;
         for (&mode, measured) in modes.iter().zip(&entries) {
-            let control =
-                async |run: &Run| entry(run, &plan, workload, mode, Wiring::Isolated).await;
+            let control = async |run: &Run<'_>| entry(run, workload, mode, Wiring::Isolated).await;
             run.control(measured, control).await?;
         }
         compare(run, workload, &entries);
@@ -95,8 +87,8 @@ pub(crate) async fn transactions(run: &mut Run) -> Result<(), Fault> {
 }
 
 async fn entry(
-    run: &Run,
-    plan: &Plan,
+    run: &Run<'_>,
+
     workload: Workload,
     mode: Mode,
     wiring: Wiring,
@@ -111,9 +103,9 @@ async fn entry(
     }
     // The usual checker sees a key of its own for each worker.
     let workers = Arc::new(KeySpace::new("worker:", WORKERS, 0.0));
-    let urls = run.stage.urls(nodes);
+    let deployment = run.stage.deployment(nodes);
     let namespaces = run.stage.fleet_namespaces(workload.name, wiring);
-    let fleet = Fleet::connect(&urls, &namespaces, &workers, |config| {
+    let fleet = Fleet::connect(&deployment, &namespaces, &workers, |config| {
         config.router.replicas = mode.replicas;
         config.router.retain = mode.retain;
         config.router.shared_leases = true;
@@ -132,18 +124,22 @@ async fn entry(
     let about = MeasurementId::new(workload.name, name, nodes, mode.replicas);
     let load = Load {
         hold: WORK,
-        span: plan.span,
+
         ..run.load(WORKERS)
     };
     run.entry(about, load, contender)
 }
 
-fn compare(run: &mut Run, workload: Workload, entries: &[Entry]) {
+fn compare(run: &mut Run<'_>, workload: Workload, entries: &[Entry]) {
     let [first, others @ ..] = entries else {
         return;
     };
-    let figures: [(&str, Figure); 5] = [
-        ("transactions/s", |round| round.pairs_per_s),
+    run.compare(Comparison::higher_is_better(
+        format!("{}, {WORKERS} workers: transactions/s", workload.name),
+        first.throughput(),
+        format_medians(others, Entry::throughput),
+    ));
+    let figures: [(&str, Figure); 4] = [
         ("wait for all locks, p50 in ms", |round| {
             round.acquire_p50_us / 1e3
         }),
@@ -154,7 +150,7 @@ fn compare(run: &mut Run, workload: Workload, entries: &[Entry]) {
         }),
     ];
     for (what, figure) in figures {
-        run.compare(Comparison::new(
+        run.compare(Comparison::lower_is_better(
             format!("{}, {WORKERS} workers: {what}", workload.name),
             first.series(figure),
             format_medians(others, |entry| entry.series(figure)),
@@ -164,7 +160,7 @@ fn compare(run: &mut Run, workload: Workload, entries: &[Entry]) {
 
 /// Counts the requests of a transaction, in a separate turn, because MONITOR slows the
 /// servers down.
-async fn requests(run: &mut Run, workload: Workload, entries: &[Entry]) -> Result<(), Fault> {
+async fn requests(run: &mut Run<'_>, workload: Workload, entries: &[Entry]) -> Result<(), Fault> {
     let nodes = run.stage.nodes.iter();
     let Some(addresses) = nodes
         .map(|node| node.address.clone())
@@ -189,7 +185,7 @@ async fn requests(run: &mut Run, workload: Workload, entries: &[Entry]) -> Resul
     };
     let others = others.iter();
     let others = others.map(|(contender, requests)| format!("{contender}: {requests:.2}"));
-    run.compare(Comparison::new(
+    run.compare(Comparison::lower_is_better(
         format!("{}: requests a transaction", workload.name),
         vec![*first],
         others.collect::<Vec<_>>().join("; "),

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use super::skew::format_medians;
 use crate::Fault;
-use crate::contenders::fleet::Fleet;
+use crate::contenders::fleet::{Fleet, ROUTERS};
 use crate::contenders::foreign::{Foreign, PROGRAMS};
 use crate::control::Wiring;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load};
 use crate::peers::{Kind, Site};
 use crate::report::comparison::Comparison;
-use crate::rounds::{Entry, Figure, MeasurementId, Plan};
+use crate::rounds::{Entry, Figure, MeasurementId};
 use crate::run::{Run, mode_name};
 
 const UPSERTS: &str = "upserts";
@@ -27,30 +27,24 @@ const EXPONENT: f64 = 0.99;
 /// How long an upsert takes without its lock.
 const WORK: Duration = Duration::from_millis(10);
 
-/// Long enough for about twenty upserts per worker.
-const TURN: Duration = Duration::from_millis(500);
-
 /// The lease retention time, in the mode that retains.
 const RETAIN: Duration = Duration::from_secs(1);
 
-pub(crate) async fn upserts(run: &mut Run) -> Result<(), Fault> {
+pub(crate) async fn upserts(run: &mut Run<'_>) -> Result<(), Fault> {
     let most = run.stage.nodes.len();
-    let plan = Plan {
-        span: run.plan.span.max(TURN),
-        ..run.plan
-    };
+
     let mut modes = vec![(1, Duration::ZERO), (5, Duration::ZERO), (1, RETAIN)];
     modes.retain(|&(replicas, _)| replicas <= most);
     let mut entries = Vec::new();
     for &mode in &modes {
-        entries.push(ringlock_entry(run, &plan, mode, Wiring::Shared).await?);
+        entries.push(ringlock_entry(run, mode, Wiring::Shared).await?);
     }
     if !run.stage.is_in_memory() {
-        others(run, &plan, &mut entries).await?;
+        others(run, &mut entries).await?;
     }
-    run.compete(plan, &mut entries).await?;
+    run.compete(run.plan, &mut entries).await?;
     for (&mode, measured) in modes.iter().zip(&entries) {
-        let control = async |run: &Run| ringlock_entry(run, &plan, mode, Wiring::Isolated).await;
+        let control = async |run: &Run<'_>| ringlock_entry(run, mode, Wiring::Isolated).await;
         run.control(measured, control).await?;
     }
     let Some(first) = entries.first() else {
@@ -65,7 +59,7 @@ pub(crate) async fn upserts(run: &mut Run) -> Result<(), Fault> {
         }),
     ];
     for (what, figure) in figures {
-        run.compare(Comparison::new(
+        run.compare(Comparison::lower_is_better(
             format!(
                 "{WORKERS} workers, upserts of {} ms: {what}",
                 WORK.as_millis()
@@ -78,53 +72,54 @@ pub(crate) async fn upserts(run: &mut Run) -> Result<(), Fault> {
 }
 
 async fn ringlock_entry(
-    run: &Run,
-    plan: &Plan,
+    run: &Run<'_>,
+
     (replicas, retain): (usize, Duration),
     wiring: Wiring,
 ) -> Result<Entry, Fault> {
-    let nodes = run.stage.nodes.len();
+    // Sharded mode has one node, like the other libraries.
+    let nodes = replicas;
     let mut name = mode_name(replicas);
     if !retain.is_zero() {
         name += ", retained";
     }
     let keys = Arc::new(KeySpace::new("entity:", ENTITIES, 0.0).skewed(EXPONENT));
     let namespaces = run.stage.fleet_namespaces(UPSERTS, wiring);
-    let urls = run.stage.urls(nodes);
-    let fleet = Fleet::connect(&urls, &namespaces, &keys, |config| {
+    let deployment = run.stage.deployment(nodes);
+    let fleet = Fleet::connect(&deployment, &namespaces, &keys, |config| {
         config.router.replicas = replicas;
         config.router.retain = retain;
     });
     let contender = Arc::new(Checked::new(fleet.await?, keys));
-    entry(run, plan, name, (nodes, replicas), contender)
+    entry(run, name, (nodes, replicas), contender)
 }
 
 /// Adds the other libraries on a single node, their usual deployment.
-async fn others(run: &Run, plan: &Plan, entries: &mut Vec<Entry>) -> Result<(), Fault> {
+async fn others(run: &Run<'_>, entries: &mut Vec<Entry>) -> Result<(), Fault> {
     let keys = |name: &str| {
         let prefix = format!("{}:", run.stage.namespace(name));
         Arc::new(KeySpace::new(&prefix, ENTITIES, 0.0).skewed(EXPONENT))
     };
     let libraries = run.peers.iter().filter(|peer| peer.kind == Kind::Library);
     for peer in libraries {
-        let site = Site::together(run.stage.urls(1), keys(peer.name));
+        let site = Site::fleet(run.stage.deployment(1), ROUTERS, keys(peer.name));
         let contender = (peer.make)(site).await?;
-        entries.push(entry(run, plan, peer.name.into(), (1, 1), contender)?);
+        entries.push(entry(run, peer.name.into(), (1, 1), contender)?);
     }
     for program in PROGRAMS
         .into_iter()
         .filter(|program| program.is_installed())
     {
-        let urls = run.stage.urls(1);
-        let contender = Arc::new(Foreign::new(program, &urls, keys(program.name)));
-        entries.push(entry(run, plan, program.name.into(), (1, 1), contender)?);
+        let deployment = run.stage.deployment(1);
+        let contender = Arc::new(Foreign::new(program, &deployment, keys(program.name)));
+        entries.push(entry(run, program.name.into(), (1, 1), contender)?);
     }
     Ok(())
 }
 
 fn entry(
-    run: &Run,
-    plan: &Plan,
+    run: &Run<'_>,
+
     contender: String,
     (nodes, replicas): (usize, usize),
     locker: Arc<dyn Contender>,
@@ -132,7 +127,7 @@ fn entry(
     let about = MeasurementId::new(UPSERTS, contender, nodes, replicas);
     let load = Load {
         hold: WORK,
-        span: plan.span,
+
         ..run.load(WORKERS)
     };
     run.entry(about, load, locker)

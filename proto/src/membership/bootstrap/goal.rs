@@ -183,7 +183,7 @@ impl Goal {
     /// `on_data_loss`.
     pub fn configured(view: &View, configured: Topology) -> Option<Self> {
         let is_named = |name: &str| configured.nodes.iter().any(|node| node.name == name);
-        let stored = view.next().unwrap_or(view.topology());
+        let stored = view.target();
         let is_harmless = view.members().all(|member| is_named(&member.name))
             && Shortfall::between(&configured, stored).is_none()
             && keeps_permit_limits(stored, &configured)

@@ -113,9 +113,7 @@ impl Knowledge {
             it.agrees_with(&self.configured) && differences(it, &self.configured).is_empty()
         };
         let differs = self.is_file() && !topologies(view).any(matches);
-        differs.then(|| {
-            differences(view.next().unwrap_or(view.topology()), &self.configured).join("; ")
-        })
+        differs.then(|| differences(view.target(), &self.configured).join("; "))
     }
 
     /// Refuses a view that differs from the configuration in a way that the process must not accept.
@@ -125,7 +123,7 @@ impl Knowledge {
             Some(differences) if self.source == Source::StrictFile => {
                 Err(Refusal::Mismatch(view.id(), differences))
             }
-            Some(_) => Shortfall::between(view.next().unwrap_or(view.topology()), &self.configured)
+            Some(_) => Shortfall::between(view.target(), &self.configured)
                 .map_or(Ok(()), |it| Err(Refusal::LessSafe(view.id(), it.into()))),
         }
     }

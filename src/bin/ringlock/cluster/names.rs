@@ -59,7 +59,7 @@ impl ClusterSnapshot<'_> {
                 node.address = report.node.server.address();
             }
         }
-        let found = Shortfall::between(view.next().unwrap_or(view.topology()), &configured)?;
+        let found = Shortfall::between(view.target(), &configured)?;
         Some(found.with_unreachable(|name| self.status(name).is_none()))
     }
 }

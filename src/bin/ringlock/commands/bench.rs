@@ -10,6 +10,7 @@ use std::process::{Command, ExitCode};
 
 use clap::{Args, CommandFactory};
 
+use crate::config_source::SourceOptions;
 use crate::output::{Exit, Failure, Format, Output};
 
 const PROGRAM: &str = "ringlock-bench";
@@ -33,15 +34,18 @@ pub(crate) struct Options {
     arguments: Vec<OsString>,
 }
 
-/// Replaces this process, and returns only on failure. `nodes` is the value of the global
-/// `--nodes` option, which is passed on.
+/// Replaces this process, and returns only on failure. The global options `--config` and
+/// `--nodes` are passed on.
 pub(crate) fn run<C: CommandFactory>(
     options: &Options,
-    nodes: Option<String>,
+    source: SourceOptions,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let mut arguments = options.arguments.clone();
-    if let Some(nodes) = nodes {
+    if let Some(file) = source.config {
+        arguments.extend(["--config".into(), file.into()]);
+    }
+    if let Some(nodes) = source.urls {
         arguments.extend(["--nodes".into(), nodes.into()]);
     }
     let has = |name: &str| arguments.iter().any(|argument| argument == name);

@@ -95,7 +95,7 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
             let Some(view) = &snapshot.view else {
                 return spread::check(&setup.config.layout(), report);
             };
-            spread::check(view.next().unwrap_or(view.topology()), report);
+            spread::check(view.target(), report);
             node_list::check_key_prefix(&setup.given, view, report);
             if setup.given.has_only_seeds() {
                 node_list::check(&setup.given, &setup.config, view, report);

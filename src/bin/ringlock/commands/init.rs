@@ -218,7 +218,7 @@ fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<Init
     check_key_prefix(config, view)?;
     let differences = snapshot
         .with_cluster_names(config)
-        .differences(view.next().unwrap_or(view.topology()));
+        .differences(view.target());
     if differences.is_empty() {
         return Ok(Some(InitReport::from_view(view)));
     }

@@ -54,7 +54,7 @@ pub(crate) struct Service {
     pub(super) sentinels: Locators<Address>,
     /// Whether a sentinel's refusal to list the servers has been logged.
     pub(super) is_refusal_logged: AtomicBool,
-    pub(super) is_tls: bool,
+    pub(crate) is_tls: bool,
 }
 
 /// The hash slot of a tag in a Redis Cluster.

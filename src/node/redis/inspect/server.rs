@@ -64,7 +64,7 @@ impl fmt::Debug for Credentials {
 
 /// A server that can be inspected.
 pub struct Server {
-    address: Address,
+    pub(super) address: Address,
     key_prefix: Vec<u8>,
 
     ignored_parameters: Vec<String>,

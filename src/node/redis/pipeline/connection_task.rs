@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock;
-use crate::config::timeouts::step_timeout;
+use crate::config::timeouts::{HANDSHAKE_STEPS, step_timeout};
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::{self, Attempt};
 use crate::node::redis::connection::clock_monitor::ClockMonitor;
@@ -178,7 +178,7 @@ impl ConnectionTask {
         let max_wait = self.options.connect_timeout / 2;
         let max_wait = max_wait.clamp(
             MIN_CONNECT_WAIT,
-            3 * step_timeout(self.options.connect_timeout),
+            HANDSHAKE_STEPS * step_timeout(self.options.connect_timeout),
         );
         let mut report_at = Some(clock::now() + max_wait);
         let connecting = attempt::hedged(attempt::limit(self.options.connect_timeout), || {

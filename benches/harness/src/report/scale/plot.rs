@@ -6,6 +6,7 @@ use std::fmt::{self, Write as _};
 use super::{Point, Scale};
 use crate::report::plots::css;
 use crate::report::short;
+use crate::statistics::interval;
 
 const WIDTH: u32 = 760;
 const HEIGHT: u32 = 430;
@@ -34,14 +35,17 @@ impl Scale {
             .fold(2, usize::max);
         let baseline = self.points[0].pairs_per_s;
         let linear = baseline * nodes as f64;
-        let values = self.points.iter().map(|point| point.pairs_per_s);
+        let values = self
+            .points
+            .iter()
+            .flat_map(|point| point.rounds.iter().copied());
         let mut canvas = Canvas::new(nodes, values.fold(linear, f64::max));
         canvas.heading(self.title(), &self.caption())?;
         canvas.axes()?;
         canvas.line(&[canvas.at(1, baseline), canvas.at(nodes, linear)], DASHED)?;
         for (index, points) in self.series().enumerate() {
             let speedup = points.last().and_then(|last| self.speedup(last).figure);
-            canvas.series(index, points, speedup)?;
+            canvas.series(self, index, points, speedup)?;
         }
         canvas.legend(self.series().count(), "linear scaling", DASHED)?;
         let warnings = [
@@ -121,7 +125,13 @@ impl Canvas {
         self.text((LEFT.midpoint(RIGHT), BOTTOM + 44.0), &middle, "nodes")
     }
 
-    fn series(&mut self, index: usize, points: &[Point], speedup: Option<f64>) -> fmt::Result {
+    fn series(
+        &mut self,
+        scale: &Scale,
+        index: usize,
+        points: &[Point],
+        speedup: Option<f64>,
+    ) -> fmt::Result {
         let color = css(index);
         let stroke = format!(r#"stroke="{color}" stroke-width="2.5""#);
         let pixels = points
@@ -130,7 +140,19 @@ impl Canvas {
         let pixels: Vec<_> = pixels.collect();
         self.line(&pixels, &stroke)?;
         for (point, (x, y)) in points.iter().zip(&pixels) {
-            let fill = point.defect().map_or(color.as_str(), |_| "#fff");
+            if let Some(ends) = interval(&point.rounds) {
+                let [low, high] = [ends.low, ends.high].map(|end| self.at(point.nodes, end).1);
+                let bar = [
+                    (x - 6.0, low),
+                    (x + 6.0, low),
+                    (*x, low),
+                    (*x, high),
+                    (x - 6.0, high),
+                    (x + 6.0, high),
+                ];
+                self.line(&bar, &format!(r#"stroke="{color}""#))?;
+            }
+            let fill = scale.defect(point).map_or(color.as_str(), |_| "#fff");
             writeln!(
                 self.svg,
                 r#"<circle cx="{x:.1}" cy="{y:.1}" r="4" fill="{fill}" {stroke}/>"#

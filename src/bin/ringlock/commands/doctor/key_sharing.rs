@@ -9,7 +9,7 @@ use crate::cluster::{ClusterSnapshot, key_prefix};
 /// Checks the served topology, or else the one that `config` would create.
 pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
     if let Some(view) = &snapshot.view {
-        return check_topology(config, view.next().unwrap_or(view.topology()), report);
+        return check_topology(config, view.target(), report);
     }
     let mut topology = config.layout();
     for node in &mut topology.nodes {

@@ -19,10 +19,10 @@ pub(super) fn check(given: &Config, config: &Config, view: &View, report: &mut R
     // The data loss check reports `init`.
     let mut settings = given.clone();
     settings.router.init = ringlock::Init::default();
-    for (detail, remedy) in settings.url_setting_problems(view.next().unwrap_or(view.topology())) {
+    for (detail, remedy) in settings.url_setting_problems(view.target()) {
         report.warn("url settings", None, detail, remedy);
     }
-    let members = &view.next().unwrap_or(view.topology()).nodes;
+    let members = &view.target().nodes;
     let is_given = |name: &str| {
         let mut nodes = config.nodes.iter();
         nodes.any(|node| node.name == name && given.nodes.iter().any(|it| it.url == node.url))

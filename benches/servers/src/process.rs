@@ -204,7 +204,7 @@ pub fn free_port(host: &str) -> u16 {
 }
 
 /// A port that is free, and reserved, on both loopback addresses.
-pub(crate) fn free_dual_stack_port() -> u16 {
+pub fn free_dual_stack_port() -> u16 {
     loop {
         if let Some(port) = reserve("127.0.0.1", free_port("::1")) {
             return port;
@@ -213,7 +213,7 @@ pub(crate) fn free_dual_stack_port() -> u16 {
 }
 
 /// A free port for a cluster node, and the one 10,000 above it: Redis 6.2 has its bus there.
-pub(crate) fn free_cluster_ports(host: &str) -> (u16, u16) {
+pub fn free_cluster_ports(host: &str) -> (u16, u16) {
     loop {
         let port = free_port(host);
         if let Some(bus) = port.checked_add(10_000).and_then(|bus| reserve(host, bus)) {

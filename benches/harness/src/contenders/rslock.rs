@@ -3,17 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_bench::Fault;
-use ringlock_bench::contenders::{TTL_MS, client};
-use ringlock_bench::keys::KeySpace;
-use ringlock_bench::load::{Locker, ReleaseOutcome};
-use ringlock_bench::peers::{ConnectFuture, Kind, Peer, Site};
+use crate::Fault;
+
+use crate::keys::KeySpace;
+use crate::load::{Locker, ReleaseOutcome};
+use crate::peers::{ConnectFuture, Kind, Peer, Site};
 use rslock::{Lock, LockManager};
 
 /// rslock's default maximum retry delay.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-pub(crate) const PEER: Peer = Peer {
+/// The peer that every run includes.
+pub const RSLOCK: Peer = Peer {
     name: "rslock",
     kind: Kind::Library,
     renews: false,
@@ -21,13 +22,16 @@ pub(crate) const PEER: Peer = Peer {
 };
 
 fn make(site: Site) -> ConnectFuture {
-    Box::pin(site.contender(async |urls, keys| {
-        let clients = urls.iter().map(|url| client(url));
-        let mut manager = LockManager::from_clients(clients.collect::<Result<_, _>>()?);
+    Box::pin(site.contender(async |deployment, keys| {
+        let mut manager = LockManager::from_clients(deployment.clients()?);
         // The default is three attempts. These last about 30 s, which still bounds the wait for a
         // dead node.
         manager.set_retry(300, MAX_RETRY_DELAY);
-        Ok(Rslock { manager, keys })
+        Ok(Rslock {
+            manager,
+            keys,
+            ttl: deployment.ttl(),
+        })
     }))
 }
 
@@ -35,14 +39,14 @@ fn make(site: Site) -> ConnectFuture {
 struct Rslock {
     manager: LockManager,
     keys: Arc<KeySpace>,
+    ttl: Duration,
 }
 
 impl Locker for Rslock {
     type Lease = Lock;
 
     async fn acquire(&self, _: usize, key: usize) -> Result<Lock, Fault> {
-        let ttl = Duration::from_millis(TTL_MS);
-        let lock = self.manager.lock(self.keys.get(key), ttl).await;
+        let lock = self.manager.lock(self.keys.get(key), self.ttl).await;
         lock.map_err(|error| format!("{error:?}").into())
     }
 

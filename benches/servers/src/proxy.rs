@@ -17,7 +17,7 @@ use tokio::sync::{oneshot, watch};
 
 use self::timer::Timer;
 use self::transport::{Listener, Route, Stream};
-use crate::server::url_of;
+use crate::url_of;
 
 /// Bytes that a connection buffers each way; then it stops reading.
 const MAX_BUFFERED: usize = 4 * 1024 * 1024;

@@ -1,0 +1,1 @@
+../../../../src/node/redis/codec/lua/release.lua

@@ -1,0 +1,240 @@
+//! Sharded or quorum? Both modes and rslock run the user's workload on the same servers: first as fast
+//! as they can, and then at a fixed rate, which shows the latency without saturation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::exclusion;
+use crate::Fault;
+use crate::contenders::fleet::Fleet;
+use crate::contenders::rslock::RSLOCK;
+use crate::keys::KeySpace;
+use crate::load::{Checked, Contender, Load, Pace};
+use crate::peers::Site;
+use crate::report::comparison::Comparison;
+use crate::report::overview::{FIXED_RATE, FULL_SPEED};
+use crate::resources::raise_open_file_limit;
+use crate::rounds::{Entry, MeasurementId, Plan};
+use crate::run::{Run, mode_name, tasks_of};
+use crate::statistics::{median, ratios};
+
+const OVERVIEW: &str = "overview";
+
+/// The fixed rate, unless the user gives one or a contender is too slow for it.
+const DEFAULT_RATE: f64 = 1000.0;
+
+/// The latency for which an open loop has enough tasks. Further arrivals wait, and that is counted.
+const OPEN_LATENCY: Duration = Duration::from_millis(50);
+const MAX_OPEN_TASKS: usize = 100_000;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Named = (MeasurementId, Arc<dyn Contender>);
+
+pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
+    let nodes = run.stage.nodes.len();
+    let quorum = run.workload.quorum(nodes);
+    if nodes < 3 {
+        run.note("No quorum was measured, because that needs three nodes.");
+    }
+    run.report.workload = Some(describe(run));
+    // Five contenders, whose routers have up to two connections per node.
+    let sockets = (256 + 10 * run.workload.routers * nodes) as u64;
+    raise_open_file_limit(sockets)
+        .map_err(|error| format!("the routers need {sockets} open files: {error}"))?;
+    let contenders = contenders(run, quorum).await?;
+
+    let mut slowest = f64::INFINITY;
+    let tasks = run.workload.tasks.clone();
+    for &count in &tasks {
+        let mut entries = entries(run, &contenders, FULL_SPEED, run.load(count))?;
+        run.compete(run.plan, &mut entries).await?;
+        let suffix = if tasks.len() > 1 {
+            format!(", {}", tasks_of(count))
+        } else {
+            String::new()
+        };
+        compare(run, &entries, quorum, &suffix);
+        // The task counts ascend, so the last one decides.
+        slowest = entries
+            .iter()
+            .map(|entry| median(&entry.throughput()))
+            .fold(f64::INFINITY, f64::min);
+    }
+
+    let mut rates = run.workload.rates.clone();
+    if rates.is_empty() {
+        rates.push(DEFAULT_RATE.min(slowest / 2.0).ceil());
+    }
+    for rate in rates {
+        let in_flight = (rate * (run.hold + OPEN_LATENCY).as_secs_f64()).ceil() as usize;
+        let tasks = tasks
+            .iter()
+            .copied()
+            .fold(in_flight.min(MAX_OPEN_TASKS), usize::max);
+        let load = Load {
+            pace: Pace::Open(rate),
+            ..run.load(tasks)
+        };
+        let mut entries = entries(run, &contenders, FIXED_RATE, load)?;
+        run.compete(
+            Plan {
+                rounds: run.plan.rounds.div_ceil(5),
+                ..run.plan
+            },
+            &mut entries,
+        )
+        .await?;
+    }
+
+    for replicas in [1].into_iter().chain(quorum) {
+        exclusion::test(run, OVERVIEW, &run.stage.deployment(nodes), replicas).await?;
+    }
+    Ok(())
+}
+
+fn describe(run: &Run<'_>) -> String {
+    let spread = match (run.workload.zipf, run.stage.hot_share) {
+        (Some(exponent), _) => format!(" (Zipf {exponent})"),
+        (None, 0.0) => String::new(),
+        (None, share) => format!(" (hot share {share})"),
+    };
+    let [ttl, hold] = [run.stage.deployment(1).ttl(), run.hold].map(humantime::format_duration);
+    format!(
+        "call: scope, routers: {}, keys: {}{spread}, TTL: {ttl}, hold: {hold}",
+        run.workload.routers, run.stage.keys
+    )
+}
+
+/// Connects the contenders, in an order in which those that are compared are neighbors.
+async fn contenders(run: &mut Run<'_>, quorum: Option<usize>) -> Result<Vec<Named>, Fault> {
+    let nodes = run.stage.nodes.len();
+    let mut all = vec![ringlock(run, 1, 1).await?];
+    if nodes > 1 {
+        all.push(ringlock(run, nodes, 1).await?);
+    }
+    if let Some(replicas) = quorum {
+        all.push(ringlock(run, nodes, replicas).await?);
+    }
+    if let Err(reason) = check_rslock(run, quorum.unwrap_or(1)) {
+        run.note(format!("rslock was not measured: {reason}"));
+        return Ok(all);
+    }
+    all.insert(0, rslock(run, 1).await?);
+    if let Some(replicas) = quorum {
+        all.push(rslock(run, replicas).await?);
+    }
+    Ok(all)
+}
+
+async fn ringlock(run: &Run<'_>, nodes: usize, replicas: usize) -> Result<Named, Fault> {
+    let keys = keys(run, "lock:");
+    // Routers cannot share nodes in memory.
+    let routers = if run.stage.is_in_memory() {
+        1
+    } else {
+        run.workload.routers
+    };
+    let namespaces = vec![run.stage.own_namespace("modes"); routers];
+    let deployment = run.stage.deployment(nodes);
+    let fleet = Fleet::connect(&deployment, &namespaces, &keys, |config| {
+        config.router.replicas = replicas
+    })
+    .await?;
+    let about = MeasurementId::new(FULL_SPEED, mode_name(replicas), nodes, replicas);
+    Ok((about, Arc::new(Checked::new(fleet, keys))))
+}
+
+/// Connects rslock, which locks every key on all of its nodes.
+async fn rslock(run: &Run<'_>, nodes: usize) -> Result<Named, Fault> {
+    // As long as ringlock's keys with their prefix.
+    let keys = keys(run, &format!("{}:lock:", run.stage.own_namespace("modes")));
+    let site = Site::fleet(run.stage.deployment(nodes), run.workload.routers, keys);
+    let about = MeasurementId::new(FULL_SPEED, RSLOCK.name, nodes, nodes);
+    Ok((about, (RSLOCK.make)(site).await?))
+}
+
+/// Fails if rslock cannot run the workload on the first `nodes` nodes.
+fn check_rslock(run: &Run<'_>, nodes: usize) -> Result<(), Fault> {
+    let deployment = run.stage.deployment(nodes);
+    if run.hold > deployment.ttl() / 2 {
+        return Err("it does not renew its locks, and the hold is more than half the TTL".into());
+    }
+    for client in deployment.clients()? {
+        client.get_connection_with_timeout(CONNECT_TIMEOUT)?;
+    }
+    Ok(())
+}
+
+fn keys(run: &Run<'_>, prefix: &str) -> Arc<KeySpace> {
+    let keys = KeySpace::new(prefix, run.stage.keys, run.stage.hot_share);
+    Arc::new(match run.workload.zipf {
+        Some(exponent) => keys.skewed(exponent),
+        None => keys,
+    })
+}
+
+fn entries(
+    run: &Run<'_>,
+    contenders: &[Named],
+    scene: &'static str,
+    load: Load,
+) -> Result<Vec<Entry>, Fault> {
+    let entry = |(about, contender): &Named| {
+        run.entry(
+            MeasurementId {
+                scene,
+                ..about.clone()
+            },
+            load,
+            Arc::clone(contender),
+        )
+    };
+    contenders.iter().map(entry).collect()
+}
+
+fn compare(run: &mut Run<'_>, entries: &[Entry], quorum: Option<usize>, suffix: &str) {
+    let nodes = run.stage.nodes.len();
+    let find = |name: &str, nodes| {
+        entries
+            .iter()
+            .find(|entry| entry.about.contender == name && entry.about.nodes == nodes)
+    };
+    let own = |nodes, replicas| find(&mode_name(replicas), nodes);
+    let mut pairs = vec![(
+        "one node against rslock".to_owned(),
+        own(1, 1),
+        find(RSLOCK.name, 1),
+    )];
+    if let Some(replicas) = quorum {
+        let quorum = own(nodes, replicas);
+        pairs.push((
+            format!("quorum of {replicas} against rslock"),
+            quorum,
+            find(RSLOCK.name, replicas),
+        ));
+        pairs.push((
+            format!("sharded against a quorum of {replicas}"),
+            own(nodes, 1),
+            quorum,
+        ));
+    }
+    // Local servers share their cores, so only the scene `scale` can show what more of them add.
+    if nodes > 1 && run.stage.has_user_servers() {
+        pairs.push((
+            format!("sharded on {nodes} nodes against one node"),
+            own(nodes, 1),
+            own(1, 1),
+        ));
+    }
+    for (what, own, other) in pairs {
+        if let Some((own, other)) = own.zip(other) {
+            let rounds = ratios(&own.throughput(), &other.throughput());
+            run.compare(Comparison::higher_is_better(
+                format!("throughput, {what}{suffix}"),
+                rounds,
+                "",
+            ));
+        }
+    }
+}

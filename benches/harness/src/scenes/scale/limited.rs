@@ -1,0 +1,129 @@
+//! Limits the servers' CPU during a contender's turns, and records how much of it they used.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::Fault;
+use crate::cgroup::{Cgroups, MIN_QUOTA};
+use crate::checker::Faults;
+use crate::load::{Boxed, Contender, Load, Turn};
+use crate::resources::now;
+use crate::servers::Server;
+
+/// How many times the servers' CPU time is read in the measured part of a turn.
+const READINGS: u32 = 20;
+
+/// Servers that are each in a cgroup of their own.
+pub(super) struct LimitedServers {
+    /// Declared before `cgroups`, so that the cgroups are empty when they are removed.
+    pub(super) servers: Vec<Server>,
+    cgroups: Cgroups,
+    /// Each server's share of one core.
+    pub(super) cpu_share: f64,
+}
+
+/// A time of [`now`], and each server's CPU time until then in nanoseconds.
+type Reading = (u64, Vec<u64>);
+
+impl LimitedServers {
+    pub(super) fn start(count: usize, cpu_share: f64) -> Result<Self, Fault> {
+        let servers = Server::start_all(count)?;
+        let ids: Result<Vec<_>, _> = servers.iter().map(Server::process_id).collect();
+        let limited = Self {
+            cgroups: Cgroups::new(&ids?)?,
+            servers,
+            cpu_share,
+        };
+        limited.read()?;
+        Ok(limited)
+    }
+
+    /// Asks the kernel, because a throttled server would answer INFO late.
+    fn read(&self) -> Result<Reading, Fault> {
+        let cpu_time = |server: &Server| -> Result<u64, Fault> {
+            let file = format!("/proc/{}/schedstat", server.process_id()?);
+            let text =
+                std::fs::read_to_string(&file).map_err(|error| format!("{file}: {error}"))?;
+            Ok(text.split(' ').next().unwrap_or_default().parse()?)
+        };
+        Ok((
+            now(),
+            self.servers
+                .iter()
+                .map(cpu_time)
+                .collect::<Result<_, _>>()?,
+        ))
+    }
+}
+
+/// How busy the busiest server was in one turn.
+#[derive(Clone, Copy)]
+pub(super) struct Usage {
+    /// The share of the scheduler's periods in which it ran out of quota.
+    pub(super) throttled_share: f64,
+    /// Its CPU time as a share of its quota.
+    pub(super) quota_used: f64,
+}
+
+/// A contender whose servers are limited during its turns. Connecting and reading statistics happen
+/// between turns, and use none of the quota.
+pub(super) struct Limited {
+    pub(super) contender: Arc<dyn Contender>,
+    pub(super) servers: Arc<LimitedServers>,
+    pub(super) usage: Mutex<Vec<Usage>>,
+}
+
+impl Limited {
+    async fn run(&self, load: &Load) -> Result<Turn, Fault> {
+        let LimitedServers {
+            cgroups, cpu_share, ..
+        } = &*self.servers;
+        // The smallest quota gives the shortest period, and so the shortest stalls.
+        cgroups.limit(MIN_QUOTA, MIN_QUOTA.div_f64(*cpu_share))?;
+        let before = cgroups.throttling()?;
+        let mut readings = Vec::new();
+        let mut running = self.contender.turn(load);
+        let mut turn = loop {
+            match tokio::time::timeout(load.span / READINGS, &mut running).await {
+                Ok(turn) => break turn?,
+                Err(_) => readings.push(self.servers.read()?),
+            }
+        };
+        let counters = cgroups.throttling()?.into_iter().zip(before);
+        cgroups.lift_limit()?;
+        let shares = counters.map(|(after, before)| after.share_since(before));
+        self.usage.lock().push(Usage {
+            throttled_share: shares.fold(0.0, f64::max),
+            quota_used: align(&mut turn, readings) / cpu_share,
+        });
+        Ok(turn)
+    }
+}
+
+/// Narrows the measured part of `turn` to two readings, so that pairs and CPU time cover the same
+/// time. Returns the busiest server's share of a core in it.
+fn align(turn: &mut Turn, mut readings: Vec<Reading>) -> f64 {
+    let since_begin = |at: u64| Duration::from_nanos(at.saturating_sub(turn.begin));
+    readings.retain(|(at, _)| turn.window.contains(&since_begin(*at)));
+    let [(start, before), .., (end, after)] = &readings[..] else {
+        return 0.0;
+    };
+    turn.window = since_begin(*start)..since_begin(*end);
+    let used = after
+        .iter()
+        .zip(before)
+        .map(|(after, before)| after - before);
+    used.max().unwrap_or(0) as f64 / (end - start) as f64
+}
+
+impl Contender for Limited {
+    fn turn<'a>(&'a self, load: &'a Load) -> Boxed<'a, Result<Turn, Fault>> {
+        Box::pin(self.run(load))
+    }
+
+    fn faults(&self) -> Faults {
+        self.contender.faults()
+    }
+}

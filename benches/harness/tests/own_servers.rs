@@ -1,0 +1,180 @@
+//! `ringlock-bench` on servers that it did not start.
+
+#![allow(clippy::unwrap_used, reason = "a test panics where it fails")]
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use redis::cmd;
+use ringlock_test_support::process::signal;
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT, wait_until};
+use serde_json::Value;
+use tempfile::tempdir;
+
+const PASSWORD: &str = "example-secret";
+
+fn bench(folder: &Path, arguments: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_ringlock-bench"));
+    command
+        .current_dir(folder)
+        .args(["--quick", "--out", "out", "--keys", "100"]);
+    command.args(arguments.split(' '));
+    command
+}
+
+/// Returns the exit code and everything that was printed.
+fn run(mut command: Command) -> (i32, String) {
+    let output = command.output().unwrap();
+    (
+        output.status.code().unwrap(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+fn keys(server: &RedisServer) -> Vec<String> {
+    cmd("KEYS").arg("*").query(&mut server.client()).unwrap()
+}
+
+#[test]
+fn a_workload_runs_on_a_configured_cluster_with_tls_and_leaves_no_key_or_secret() {
+    let folder = tempdir().unwrap();
+    let write = |name: &str, text: &str| {
+        let path = folder.path().join(name);
+        fs::write(&path, text).unwrap();
+        path.display().to_string()
+    };
+    let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let certificate = write("cert.pem", &issued.cert.pem());
+    let key = write("key.pem", &issued.signing_key.serialize_pem());
+    let password_file = write("password", PASSWORD);
+    let mut config = format!("[tls]\nca = {certificate:?}\n");
+    let servers = ["a", "b", "c", "d"].map(|name| {
+        let tls = [
+            "--tls-cert-file",
+            &certificate,
+            "--tls-key-file",
+            &key,
+            "--tls-auth-clients",
+            "no",
+        ];
+        let (server, port) = RedisServer::start_on_tls(&tls);
+        server.set_user(
+            "app",
+            &[
+                "on",
+                &format!(">{PASSWORD}"),
+                "~bench-*",
+                "&bench-*",
+                "+@all",
+            ],
+        );
+        cmd("SET")
+            .arg(&["ringlock:live", "holder"])
+            .exec(&mut server.client())
+            .unwrap();
+        config += &format!("[[node]]\nname = '{name}'\nurl = 'rediss://127.0.0.1:{port}'\n");
+        config += &format!("username = 'app'\npassword_file = {password_file:?}\n");
+        server
+    });
+    write("ringlock.toml", &config);
+
+    let workload = "--config ringlock.toml --rounds 1 --turn 1s --tasks 4 --routers 2 --hold 20ms --zipf 0.5 --rate 20";
+    let (code, mut shown) = run(bench(folder.path(), workload));
+    assert_eq!(code, 0, "{shown}");
+
+    let read = |name| fs::read_to_string(folder.path().join("out").join(name)).unwrap();
+    let report: Value = serde_json::from_str(&read("report.json")).unwrap();
+    let rows = report["measurements"].as_array().unwrap();
+    let nodes: Vec<_> = rows
+        .iter()
+        .map(|row| row["nodes"].as_u64().unwrap())
+        .collect();
+    assert_eq!(nodes, [1, 1, 4, 4, 3].repeat(2), "{shown}");
+    for row in rows {
+        assert!(
+            row["pairs_per_s"]
+                .as_f64()
+                .is_some_and(|rate| rate > 0.0 && rate <= 200.0),
+            "{shown}"
+        );
+    }
+    shown.extend(["report.json", "report.html", "report.csv"].map(read));
+    assert!(!shown.contains(PASSWORD));
+    for server in &servers {
+        assert_eq!(keys(server), ["ringlock:live"]);
+    }
+}
+
+#[test]
+fn an_interrupted_run_leaves_no_key() {
+    let (folder, server) = (tempdir().unwrap(), RedisServer::start());
+    let mut command = bench(
+        folder.path(),
+        &format!("--nodes {} --tasks 8 --hold 2s", server.admin_url()),
+    );
+    let mut child = command.stderr(Stdio::null()).spawn().unwrap();
+    wait_until(4 * TEST_TIMEOUT, "locks are held", || {
+        keys(&server).len() > 8
+    });
+    assert!(signal(&child, "-INT"));
+    assert_eq!(child.wait().unwrap().code(), Some(3));
+    assert_eq!(keys(&server), [""; 0]);
+}
+
+#[test]
+fn an_empty_turn_fails_the_run() {
+    let (folder, server) = (tempdir().unwrap(), RedisServer::start());
+    server.set_user("default", &["-hincrby"]);
+    let arguments = format!(
+        "--nodes {} --only modes --tasks 1 --turn 50ms",
+        server.admin_url()
+    );
+    let (code, shown) = run(bench(folder.path(), &arguments));
+    assert!(
+        code == 3 && shown.contains("no lock was acquired"),
+        "{shown}"
+    );
+    assert_eq!(keys(&server), [""; 0]);
+}
+
+#[test]
+fn the_advice_for_a_restricted_user_works() {
+    let (folder, server) = (tempdir().unwrap(), RedisServer::start());
+    let rules = ringlock_test_support::least_user(PASSWORD);
+    server.set_user(
+        "ringlock",
+        &Vec::from_iter(rules[2..].iter().map(String::as_str)),
+    );
+    let url = format!(
+        "unix://{}?user=ringlock&pass={PASSWORD}",
+        server.socket().display()
+    );
+    let arguments = format!("--nodes {url} --tasks 2 --hold 5ms --rounds 1 --turn 1s");
+    let (code, shown) = run(bench(folder.path(), &arguments));
+    assert_eq!(code, 3, "{shown}");
+    let (_, advice) = shown.trim().split_once("ACL SETUSER USERNAME ").unwrap();
+    server.set_user("ringlock", &Vec::from_iter(advice.split(' ')));
+    let (code, shown) = run(bench(folder.path(), &arguments));
+    assert!(code == 0 && shown.contains("against rslock"), "{shown}");
+}
+
+#[test]
+fn an_impossible_workload_is_refused_at_once() {
+    let folder = tempdir().unwrap();
+    let misplaced_url = format!("redis://:{PASSWORD}@127.0.0.1:1");
+    for arguments in [
+        "--replicas 7",
+        "--ttl 1ms",
+        "--routers 9 --tasks 8",
+        "--zipf 1 --only hot",
+        "--turn 0s",
+        &misplaced_url,
+    ] {
+        let (code, shown) = run(bench(folder.path(), arguments));
+        assert!(
+            code == 2 && !shown.contains(PASSWORD),
+            "{arguments}: {shown}"
+        );
+    }
+}
