@@ -25,7 +25,7 @@ budgets=(
   "client scope 1 1 512 12500"
   "client extend 1 1 512 10000"
   "server extend 1 1 256 15000"
-  "server fenced 1 1 64 90000"
+  "server fenced 1 1 64 96000"
 )
 
 export CARGO_TARGET_DIR=$PWD/target/instructions

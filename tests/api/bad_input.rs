@@ -503,7 +503,7 @@ async fn rights() {
 #[tokio::test]
 async fn permissions_within_scripts() {
     let rights = [
-        "--user", "locker", "on", ">s3cret", "~*", "+@all", "-set", "-del", "-pttl",
+        "--user", "locker", "on", ">s3cret", "~*", "+@all", "-set", "-del", "-pexpire",
     ];
     let (server, port) = RedisServer::start_on_tcp(&rights);
     let all_rights = serving(&server.url(), RedisOptions::default()).await;

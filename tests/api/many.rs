@@ -737,3 +737,18 @@ async fn acquire_all_stops_after_its_attempts_and_frees_the_other_keys() {
     assert!(caller.drained().await);
     assert_eq!(cluster.locked(), ["b"]);
 }
+
+/// Each poll visits all keys that have started, so a poll per few keys would take quadratic time.
+#[tokio::test]
+async fn many_free_keys_need_few_polls() {
+    let router = Router::in_memory(1).await.unwrap();
+    let mut call = router.acquire_many(names(2_000)).into_future();
+    let mut polls = 0;
+    let results = std::future::poll_fn(|context| {
+        polls += 1;
+        std::pin::Pin::new(&mut call).poll(context)
+    })
+    .await;
+    assert!(results.iter().all(|(_, result)| result.is_ok()));
+    assert!(polls < 8, "{polls}");
+}

@@ -54,6 +54,12 @@ fn is_busy(answer: &Answer) -> bool {
     matches!(answer, Ok(Reply::Busy(rival)) if rival.remaining > Some(LONG / 2))
 }
 
+/// Makes new connections check their server with INFO alone. Shared checks fall due by the clock, and
+/// would add to the counts of other commands.
+pub(crate) fn without_shared_checks(server: &RedisServer) {
+    server.set_user("default", &["-client"]);
+}
+
 /// The commands that the server has executed since the last call.
 pub(crate) fn stats(server: &RedisServer) -> redis::InfoDict {
     let mut client = server.client();
@@ -262,7 +268,10 @@ async fn entries_made_under_another_view_are_released() {
 /// ahead of the entries.
 #[tokio::test]
 async fn the_first_acquire_under_a_view_is_a_script() {
-    let (server, node) = newest().await;
+    let (server, _) = newest().await;
+    without_shared_checks(&server);
+    let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
+    ask(&node, Request::Status, LONG).await.unwrap();
     let other = ViewId { epoch: 2, ..VIEW };
     let under = |name, view| {
         let mut request = acquire(name, 1);
@@ -307,6 +316,7 @@ async fn commands_that_the_user_may_not_use_are_done_without() {
     };
     for denied in ["-msetex", "-delifeq"] {
         rights("+@all");
+        without_shared_checks(&server);
         let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
         works(&server, &node).await;
         rights(denied);

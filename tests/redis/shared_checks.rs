@@ -40,6 +40,8 @@ fn a_result_is_shared_for_its_ttl_and_is_not_logged() {
             let info: InfoDict = cmd("INFO").query(&mut server.client()).unwrap();
             info.get("aof_current_size").unwrap()
         };
+        // Redis 6.2 logs the loading of a script.
+        Script::new(SCRIPT).load(&mut server.client()).unwrap();
         let size = log_size();
         let first = check(600_000);
         assert_eq!(first.lines().count(), 5, "{edition:?}: {first}");

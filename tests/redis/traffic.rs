@@ -17,7 +17,7 @@ use ringlock_test_support::{RedisServer, TEST_TIMEOUT, eventually, ms};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 
-use crate::encodings::{calls, count, is_granted, keys, stats, together};
+use crate::encodings::{calls, count, is_granted, keys, stats, together, without_shared_checks};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -159,6 +159,7 @@ fn as_reader(mut request: Request) -> Request {
 #[tokio::test]
 async fn a_reader_of_a_free_key_costs_five_commands() {
     let server = RedisServer::start();
+    without_shared_checks(&server);
     let node = serving(&server.url(), RedisOptions::default()).await;
     stats(&server);
     assert!(is_granted(
@@ -217,6 +218,7 @@ async fn readers_that_share_an_increment_get_the_specified_counts() {
 async fn the_clock_is_read_for_an_acquire_and_not_for_a_release() {
     for edition in Edition::ALL {
         let server = RedisServer::start_edition(edition, &["--save", ""]);
+        without_shared_checks(&server);
         let node = serving(&server.url(), RedisOptions::default()).await;
         let rounds = [
             (vec![acquire("k", 1)], 1),

@@ -248,6 +248,8 @@ fn dump(server: &RedisServer) -> Value {
     let mut client = server.client();
     let own = incarnation(server);
     let mut keys: Vec<String> = redis::cmd("KEYS").arg("*").query(&mut client).unwrap();
+    // A shared identity check lasts for milliseconds, and is no stored data.
+    keys.retain(|key| key != "ringlock!i");
     keys.sort();
     let value = |key: &String| {
         let kind: String = redis::cmd("TYPE").arg(key).query(&mut client).unwrap();

@@ -50,7 +50,7 @@ struct Plan {
     watched: Duration,
 }
 
-#[tokio::main(flavor = "current_thread")]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
     let [seconds, leases, waiters, growth] = arguments::parse([
         ("ttl", "Lease TTL in seconds", 10.0, 1.0),
@@ -258,6 +258,6 @@ impl Reading {
 }
 
 fn count(probe: &Probe) -> usize {
-    let keys = probe.query::<Vec<String>>(redis::cmd("KEYS").arg("ringlock:lock:*"));
-    keys.unwrap().len()
+    let script = "return #redis.call('KEYS', 'ringlock:lock:*')";
+    probe.query(redis::cmd("EVAL").arg(script).arg(0)).unwrap()
 }

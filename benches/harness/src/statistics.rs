@@ -6,7 +6,10 @@ use serde::Serialize;
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
+    match sorted.len() {
+        0 => f64::NAN,
+        count => sorted[(count - 1) / 2].midpoint(sorted[count / 2]),
+    }
 }
 
 /// A confidence interval for the median.

@@ -353,7 +353,7 @@ impl View {
     /// limits, so that a wait based on either topology covers every lease (V4).
     #[inline]
     pub fn max_ttl(&self) -> Duration {
-        self.min_over_topologies(Topology::max_ttl)
+        self.topology().max_ttl().min(self.target().max_ttl())
     }
 
     /// Returns true if shared leases are allowed. In a joint view, both topologies must allow them.
@@ -365,7 +365,7 @@ impl View {
     /// values.
     #[inline]
     pub fn view_lease(&self) -> Duration {
-        self.min_over_topologies(Topology::view_lease)
+        self.topology().view_lease().min(self.target().view_lease())
     }
 
     /// Returns true if any key has several replicas in either topology.
@@ -376,23 +376,13 @@ impl View {
     /// Returns the longest `max_ttl` of the view's topologies. Waits use it to cover earlier leases
     /// (V4).
     pub fn longest_ttl(&self) -> Duration {
-        self.max_over_topologies(Topology::max_ttl)
+        self.topology().max_ttl().max(self.target().max_ttl())
     }
 
     /// Returns the longest `view_lease` of the view's topologies. Waits use it to cover clients
     /// that rely on an earlier view (V4).
     pub fn longest_view_lease(&self) -> Duration {
-        self.max_over_topologies(Topology::view_lease)
-    }
-
-    fn min_over_topologies(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
-        let old = of(self.topology());
-        self.next().map_or(old, |next| of(next).min(old))
-    }
-
-    fn max_over_topologies(&self, of: impl Fn(&Topology) -> Duration) -> Duration {
-        let old = of(self.topology());
-        self.next().map_or(old, |next| of(next).max(old))
+        self.topology().view_lease().max(self.target().view_lease())
     }
 
     /// Returns the hash ring, which in a joint view is the old one.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_core::Stream;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringlock_ring::NodeIndex;
+use tokio::task::coop;
 
 use crate::acquire::Acquire;
 use crate::acquire::limiter::AttemptLimiter;
@@ -199,9 +200,8 @@ impl<K> Outcomes<K> {
         let placement = self.each.leases.nodes().view.place(&key);
         let owner = placement.nodes().first().copied();
         let pace = &self.groups.entry(owner).or_default().pace;
-        let acquire = self.each.one(key, clock::now(), pace).into_future();
         self.under_way
-            .push(Box::pin(async move { (index, acquire.await) }));
+            .push(start(index, self.each.one(key, clock::now(), pace)));
     }
 
     /// Fails if no work may start under `guard`: the router is shutting down, or the lease has ended.
@@ -220,9 +220,8 @@ impl<K> Outcomes<K> {
         for Group { pace, open } in self.groups.values_mut() {
             let room = open.len().min(pace.window.available_permits());
             for (index, key) in open.drain(..room) {
-                let acquire = self.each.one(key, self.started, pace).into_future();
-                let indexed = async move { (index, acquire.await) };
-                self.under_way.push(Box::pin(indexed));
+                self.under_way
+                    .push(start(index, self.each.one(key, self.started, pace)));
             }
         }
         self.under_way.len() > before
@@ -230,13 +229,23 @@ impl<K> Outcomes<K> {
 }
 
 /// No field is structurally pinned.
+/// Starts the acquire of one key. It is exempt from the task's budget, which the whole call pays.
+/// Otherwise it might stop before it takes its place in the window, so that all keys would start at
+/// once, and be polled again after every few attempts.
+fn start(index: usize, acquire: Acquire) -> Underway {
+    let acquiring = coop::unconstrained(acquire.into_future());
+    Box::pin(async move { (index, acquiring.await) })
+}
+
 impl<K> Unpin for Outcomes<K> {}
 
 impl<K> Stream for Outcomes<K> {
     type Item = (K, Result<Guard, Error>);
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let budget = std::task::ready!(coop::poll_proceed(context));
         self.poll_arrival(context).map(|arrival| {
+            budget.made_progress();
             let (index, result) = arrival?;
             Some((self.keys[index].take()?, result))
         })
@@ -263,6 +272,7 @@ impl<K> Future for Gathering<K> {
     type Output = Vec<(K, Result<Guard, Error>)>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        std::task::ready!(coop::poll_proceed(context)).made_progress();
         let this = self.get_mut();
         while let Some((index, result)) = std::task::ready!(this.outcomes.poll_arrival(context)) {
             this.gathered[index] = Some(result);

@@ -15,6 +15,9 @@ use crate::proto::time::Instant;
 use crate::runtime::identity_hasher::IdentityHasher;
 use crate::runtime::stripes::Striped;
 
+/// A shard with more timers is collected at once, because the task stores them in less memory.
+const MAX_SHARD_LEN: usize = 96;
+
 /// An item and when it is due.
 pub(super) type Timer = (Instant, Arc<dyn Due>);
 
@@ -42,6 +45,11 @@ impl Inbox {
         }
         let (known, _) = shard.entry(id).or_insert((due, item));
         *known = due.min(*known);
+        let due = if shard.len() > MAX_SHARD_LEN {
+            Instant::default()
+        } else {
+            due
+        };
         drop(shard);
         // Most timers are later, and so only read this shared value.
         let is_earliest = due < self.earliest();

@@ -16,6 +16,7 @@ pub(crate) mod connection_task;
 pub(crate) mod evictions;
 pub(crate) mod flush;
 pub(crate) mod identity_check;
+mod inbox;
 pub(crate) mod queue;
 pub(crate) mod reader;
 pub(crate) mod script_reload;

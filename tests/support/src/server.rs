@@ -261,15 +261,15 @@ impl RedisServer {
             .expect("a number")
     }
 
-    /// Returns how often the server has run `command`. Panics if it never has.
+    /// Returns how often the server has run `command`.
     pub fn call_count(&self, command: &str) -> u64 {
         let stats: redis::InfoDict = redis::cmd("INFO")
             .arg("commandstats")
             .query(&mut self.client())
             .expect("INFO");
-        let line: String = stats
-            .get(&format!("cmdstat_{command}"))
-            .expect("a command that has run");
+        let Some(line) = stats.get::<String>(&format!("cmdstat_{command}")) else {
+            return 0;
+        };
         let calls = line.split(['=', ',']).nth(1);
         calls.and_then(|it| it.parse().ok()).expect("a number")
     }

@@ -43,6 +43,10 @@ const DEFAULT_CPU_SHARE: f64 = 0.03;
 /// The same at every cluster size, so that all sizes can batch equally well.
 const IN_FLIGHT_PER_SERVER: usize = 256;
 
+/// In a large cluster, the tasks pile up at the busiest node, and make its batches cheaper. One-node
+/// clusters get a queue as deep, or they would be too easy a baseline.
+const IN_FLIGHT_PER_LONE_SERVER: usize = 1024;
+
 /// Turns are this much longer than in other scenes, because throttled servers work in bursts. The
 /// warm-up must also let the tasks pile up at the busiest node.
 const TURN_FACTOR: f64 = 2.5;
@@ -118,7 +122,11 @@ async fn measure(
                 usage: Mutex::default(),
             });
             let about = MeasurementId::new(SCALE, name, size * parts.len(), replicas);
-            entries.push(nodes.entry(run, about, cluster.clone())?);
+            let mut entry = nodes.entry(run, about, cluster.clone())?;
+            if size == 1 {
+                entry.load.tasks = IN_FLIGHT_PER_LONE_SERVER * parts.len();
+            }
+            entries.push(entry);
             clusters.push((cluster, size, share));
         }
     }

@@ -50,9 +50,10 @@ use crate::node::redis::pipeline::backlog::Backlog;
 use crate::node::redis::pipeline::completion::{Completion, Server, complete};
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
+use crate::node::redis::pipeline::inbox::{Inbox, Next};
 use crate::node::redis::pipeline::state::Pipeline;
 use crate::node::redis::pipeline::writer::{Writer, has_stale_stamp};
-use crate::node::redis::resp::parser::{Malformed, take_push};
+use crate::node::redis::resp::parser::Malformed;
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::{Instant, with_drift_margin};
 use crate::telemetry::events;
@@ -91,49 +92,6 @@ pub(crate) struct ConnectionReader<'a> {
     in_flight: VecDeque<CommandGroup>,
     inbox: Inbox,
     answers: Completions,
-}
-
-/// Bytes that have been read but not consumed.
-#[derive(Default)]
-struct Inbox {
-    bytes: Vec<u8>,
-    /// The length of the complete replies of the oldest group, while some are still missing.
-    scanned: usize,
-}
-
-/// The next item in the inbox.
-enum Next {
-    /// All replies to the oldest group, and their length in bytes.
-    Replies(usize),
-    /// A push, which has been removed from the inbox.
-    Push,
-    /// More bytes are needed.
-    More,
-}
-
-impl Inbox {
-    /// Finds the next item after the first `consumed` bytes. `front` is the oldest group in flight.
-    fn next(
-        &mut self,
-        consumed: usize,
-        front: Option<&mut CommandGroup>,
-    ) -> Result<Next, Malformed> {
-        let is_asked = front.is_some();
-        let whole = match front {
-            Some(group) => group.complete_reply_len(&self.bytes[consumed..], &mut self.scanned)?,
-            None => None,
-        };
-        let at = consumed + self.scanned;
-        match whole {
-            Some(len) => Ok(Next::Replies(len)),
-            None if take_push(&mut self.bytes, at)? => Ok(Next::Push),
-            // B10: with nothing in flight, only the start of a push is valid.
-            None if is_asked || self.bytes[at..].first().is_none_or(|&kind| kind == b'>') => {
-                Ok(Next::More)
-            }
-            None => Err(Malformed),
-        }
-    }
 }
 
 impl<'a> ConnectionReader<'a> {
