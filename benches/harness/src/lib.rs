@@ -36,6 +36,7 @@ mod rounds;
 mod run;
 mod scenes;
 pub mod servers;
+mod signals;
 mod stage;
 pub mod statistics;
 mod steady;
@@ -50,7 +51,6 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use ringlock::Config;
-use tokio::signal::unix::{SignalKind, signal};
 
 pub use checker::Faults;
 use contenders::POLICY;
@@ -121,8 +121,11 @@ fn bench(
     }
     let keys = options.keys.unwrap_or(effort.keys());
     let mut stage = Stage::new(config, options.delay, keys, options.hot_share)?;
+    if stage.owns_servers() {
+        eprintln!("Using temporary local servers. Only --nodes or --config selects your own.");
+    }
     let runtime = builder.enable_all().build()?;
-    let report = runtime.block_on(unless_interrupted(play(
+    let report = runtime.block_on(signals::unless_interrupted(play(
         options, &mut stage, workload, effort, peers,
     )));
     // Threads that wait for input would delay the shutdown.
@@ -156,18 +159,6 @@ fn bench(
         ),
     }
     Ok(outcome)
-}
-
-/// Ends `work` at a signal, so that the run's keys and servers are still removed.
-async fn unless_interrupted<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        result = work => return result,
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-    }
-    Err("the run was interrupted".into())
 }
 
 async fn play(
@@ -212,10 +203,18 @@ async fn play(
     if run.stage.has_user_servers() {
         run.note("Server CPU, commands and bytes include those of the servers' other clients.");
     }
+    let general_notes = run.report.notes.len();
     for scene in options.scenes() {
         (scene.play)(&mut run).await?;
     }
     progress.finish_and_clear();
+    if run.report.is_empty() {
+        let reason = run.report.notes.get(general_notes).map_or(
+            "these scenes need more nodes, or other servers",
+            String::as_str,
+        );
+        return Err(format!("nothing was measured: {reason}").into());
+    }
 
     Ok(run.report)
 }
@@ -242,12 +241,11 @@ fn print_progress(progress: &ProgressBar) {
         if progress.is_finished() {
             return;
         }
-        let (done, all) = (progress.position(), progress.length().unwrap_or_default());
-        let left = match Duration::from_secs(progress.eta().as_secs()) {
-            Duration::ZERO => String::new(),
-            left => format!(", {left:?} left in this scene"),
-        };
-        eprintln!("{}: {done} of {all} turns{left}", progress.message());
+        eprintln!(
+            "{:>4} s  {}",
+            progress.elapsed().as_secs(),
+            progress.message()
+        );
         pause = Duration::from_secs(10);
     }
 }

@@ -3,6 +3,7 @@
 mod connection;
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ pub struct Probe {
     connection: Connection,
     /// How often this probe has sent INFO.
     readings: AtomicU64,
+    /// The server process whose work was read first.
+    run_id: OnceLock<Option<String>>,
 }
 
 impl std::fmt::Debug for Probe {
@@ -106,6 +109,7 @@ impl Probe {
         Ok(Self {
             connection: Connection::open(server)?,
             readings: AtomicU64::new(0),
+            run_id: OnceLock::new(),
         })
     }
 
@@ -136,6 +140,13 @@ impl Probe {
 
     pub(crate) fn work(&self) -> Result<Work, Fault> {
         let info = self.info()?;
+        let run_id = info.fields.get("run_id").cloned();
+        if *self.run_id.get_or_init(|| run_id.clone()) != run_id {
+            return Err(
+                "a server has restarted or failed over, so the results are invalid: run again"
+                    .into(),
+            );
+        }
         let bytes = info.number("total_net_input_bytes") + info.number("total_net_output_bytes");
         Ok(Work {
             cpu: Duration::from_secs_f64(info.cpu_time()),

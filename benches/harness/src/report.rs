@@ -137,6 +137,14 @@ impl Report {
         }
     }
 
+    /// Returns true if every scene was skipped.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.measurements.is_empty()
+            && self.comparisons.is_empty()
+            && self.timelines.is_empty()
+            && self.restarts.is_empty()
+    }
+
     /// Returns a warning if other programs were using the machine during the run.
     fn disturbance(&self) -> Option<String> {
         let rounds = self.measurements.iter().flat_map(|it| &it.rounds);

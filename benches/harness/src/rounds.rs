@@ -204,13 +204,15 @@ impl Entry {
                 Pace::Closed => None,
             },
             turn_s: self.load.span.as_secs_f64(),
-            doubt: steady::doubt(
-                of(|round| round.pairs_per_s),
-                self.rounds.len(),
-                &self.load,
-                self.contender.hottest_share(self.load.tasks),
-            )
-            .filter(|_| self.first_failure.is_none()),
+            doubt: match self.first_failure {
+                Some(_) => Some("had failed calls, which distort its figures and ratios".into()),
+                None => steady::doubt(
+                    of(|round| round.pairs_per_s),
+                    self.rounds.len(),
+                    &self.load,
+                    self.contender.hottest_share(self.load.tasks),
+                ),
+            },
             pairs_per_s: of(|round| round.pairs_per_s),
             acquire_p50_us: quantile(0.5),
             acquire_p99_us: quantile(0.99),
@@ -265,6 +267,9 @@ pub(crate) async fn compete(
     entries: &mut [Entry],
     progress: &ProgressBar,
 ) -> Result<Faults, Fault> {
+    let length =
+        |entry: &Entry| (entry.load.warm_up + entry.load.span + entry.load.hold).as_secs_f64();
+    let mut seconds_left = entries.iter().map(length).sum::<f64>() * plan.rounds as f64;
     for round in 0..plan.rounds {
         let mut order: Vec<&mut Entry> = entries.iter_mut().collect();
         if round % 2 == 1 {
@@ -274,7 +279,11 @@ pub(crate) async fn compete(
             let MeasurementId {
                 scene, contender, ..
             } = &entry.about;
-            progress.set_message(format!("{scene}: {contender}, {} tasks", entry.load.tasks));
+            let tasks = entry.load.tasks;
+            progress.set_message(format!(
+                "{scene}: {contender}, {tasks} tasks; {seconds_left:.0} s or more left in this step"
+            ));
+            seconds_left -= length(entry);
             let name = format!("{scene}, {contender}");
             entry
                 .turn()

@@ -129,6 +129,15 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Notes that `scene` does not use the user's servers, if there are any.
+    pub(crate) fn note_local_servers(&mut self, scene: &str) {
+        if self.stage.has_user_servers() {
+            self.note(format!(
+                "{scene}: this scene kills servers, so it runs on local ones instead of yours"
+            ));
+        }
+    }
+
     pub(crate) fn compare(&mut self, comparison: Comparison) {
         self.report.comparisons.push(comparison);
     }

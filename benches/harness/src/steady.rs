@@ -14,6 +14,9 @@ const MIN_CONTENDED_HOLDS: u32 = 400;
 /// The shortest turn of an open loop, in arrivals.
 const MIN_ARRIVALS: f64 = 5.0;
 
+/// From this share of a bound on, a rate is mostly the workload's.
+const NEAR_BOUND: f64 = 0.6;
+
 /// Contention lengthens neither the warm-up nor the measured time beyond this.
 const MAX_CONTENDED_TIME: Duration = Duration::from_secs(10);
 
@@ -33,6 +36,26 @@ pub(crate) fn lengthen(mut load: Load, hottest_share: f64) -> Load {
             .max((MIN_CONTENDED_HOLDS * load.hold).min(MAX_CONTENDED_TIME));
     }
     load
+}
+
+/// Returns a note if `pairs_per_s` is so near a bound of the workload that locking hardly matters.
+pub(crate) fn bottleneck(
+    pairs_per_s: f64,
+    load: &Load,
+    hottest_share: f64,
+) -> Option<&'static str> {
+    let held_locks = pairs_per_s * load.hold.as_secs_f64();
+    if held_locks * hottest_share > NEAR_BOUND {
+        Some(
+            "The hottest key limits the throughput, so neither the mode nor more nodes change it much.",
+        )
+    } else if held_locks / load.tasks as f64 > NEAR_BOUND {
+        Some(
+            "The hold limits the throughput of these tasks. Raise --tasks to compare the modes' capacity.",
+        )
+    } else {
+        None
+    }
 }
 
 /// Returns why `pairs_per_s`, the median of `rounds` turns without failures, cannot be a steady rate
@@ -96,6 +119,21 @@ mod tests {
         assert_eq!(doubt(6400.0, 5, &load, 0.0), None);
         assert!(doubt(6600.0, 5, &load, 0.0).unwrap().contains("6400"));
         assert_eq!(doubt(1e7, 5, &Load::closed(1, load.span), 1.0), None);
+    }
+
+    #[test]
+    fn a_rate_near_its_bound_names_the_bottleneck() {
+        assert!(
+            bottleneck(1100.0, &upserts(), 0.078)
+                .unwrap()
+                .contains("hottest key")
+        );
+        assert!(
+            bottleneck(5500.0, &upserts(), 0.0)
+                .unwrap()
+                .contains("--tasks")
+        );
+        assert_eq!(bottleneck(1100.0, &upserts(), 0.0), None);
     }
 
     #[test]

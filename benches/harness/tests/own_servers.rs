@@ -123,6 +123,36 @@ fn an_interrupted_run_leaves_no_key() {
 }
 
 #[test]
+fn a_restart_of_a_server_fails_the_run() {
+    let (folder, mut server) = (tempdir().unwrap(), RedisServer::start());
+    let arguments = format!(
+        "--nodes {} --only modes --tasks 8 --hold 200ms --turn 4s",
+        server.admin_url()
+    );
+    let command = bench(folder.path(), &arguments);
+    let running = std::thread::spawn(|| run(command));
+    wait_until(4 * TEST_TIMEOUT, "locks are held", || {
+        keys(&server).len() > 8
+    });
+    server.restart();
+    let (code, shown) = running.join().unwrap();
+    assert!(code == 3 && shown.contains("has restarted"), "{shown}");
+}
+
+#[test]
+fn a_run_that_skips_every_scene_fails() {
+    let (folder, server) = (tempdir().unwrap(), RedisServer::start());
+    let (code, shown) = run(bench(
+        folder.path(),
+        &format!("--nodes {} --only fleet", server.admin_url()),
+    ));
+    assert!(
+        code == 3 && shown.contains("nothing was measured"),
+        "{shown}"
+    );
+}
+
+#[test]
 fn an_empty_turn_fails_the_run() {
     let (folder, server) = (tempdir().unwrap(), RedisServer::start());
     server.set_user("default", &["-hincrby"]);

@@ -102,8 +102,9 @@ impl Scale {
     fn defect(&self, point: &Point) -> Option<&'static str> {
         let baseline = &self.points[0];
         let speedup = median(&ratios(&point.rounds, &baseline.rounds));
-        let is_impossible =
-            baseline.defect().is_none() && speedup * point.busiest_share > 1.0 + TOLERANCE;
+        let is_impossible = self.method == Method::Measured
+            && baseline.defect().is_none()
+            && speedup * point.busiest_share > 1.0 + TOLERANCE;
         point
             .defect()
             .or(is_impossible.then_some("above its bound"))
@@ -169,10 +170,13 @@ impl Scale {
             .iter()
             .filter_map(|point| self.defect(point))
             .count();
+        let advice = match self.method {
+            Method::Measured => "Use a release build on an idle machine, or lower --server-cpu.",
+            Method::Derived => "Calls failed, or the servers report no CPU time.",
+        };
         (invalid > 0).then(|| {
             format!(
-                "{invalid} of {} scale points are invalid and have no ratio. Use a release build \
-                 on an idle machine. If points are still not server-bound, lower --server-cpu.",
+                "{invalid} of {} scale points are invalid and have no ratio. {advice}",
                 self.points.len()
             )
         })

@@ -174,7 +174,7 @@ pub(super) fn timelines(report: &Report) -> Table {
         }
     };
     Table {
-        title: "One of five nodes is killed".into(),
+        title: "One of five local nodes is killed".into(),
         header: "mode, arrivals/s, locks/s before, after, longest gap, failed",
         left: 1,
         rows: report.timelines.iter().map(row).collect(),
@@ -198,7 +198,7 @@ fn restarts(report: &Report) -> Table {
         Row::new(cells).failing(it.failures, it.first_failure.as_ref())
     };
     Table {
-        title: "Servers restart without their data while locks are held".into(),
+        title: "Local servers restart without their data while locks are held".into(),
         header: "contender, lock, nodes, restarted, pairs, overlaps, control overlaps, tokens out of order, longest gap, failed",
         left: 2,
         rows: report.restarts.iter().map(row).collect(),

@@ -32,6 +32,7 @@ const TASKS: usize = 1024;
 const RATE: f64 = 2000.0;
 
 pub(crate) async fn loss(run: &mut Run<'_>) -> Result<(), Fault> {
+    run.note_local_servers("loss");
     let mut modes = vec![("sharded".to_owned(), Some(1))];
     if let Some(replicas) = run
         .workload

@@ -17,6 +17,7 @@ use crate::resources::raise_open_file_limit;
 use crate::rounds::{Entry, MeasurementId, Plan};
 use crate::run::{Run, mode_name, tasks_of};
 use crate::statistics::{median, ratios};
+use crate::steady;
 
 const OVERVIEW: &str = "overview";
 
@@ -45,6 +46,7 @@ pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
     let contenders = contenders(run, quorum).await?;
 
     let mut slowest = f64::INFINITY;
+    let mut bottleneck = None;
     let tasks = run.workload.tasks.clone();
     for &count in &tasks {
         let mut entries = entries(run, &contenders, FULL_SPEED, run.load(count))?;
@@ -56,11 +58,20 @@ pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
         };
         compare(run, &entries, quorum, &suffix);
         // The task counts ascend, so the last one decides.
+        bottleneck = entries.iter().find_map(|entry| {
+            steady::bottleneck(
+                median(&entry.throughput()),
+                &entry.load,
+                entry.contender.hottest_share(count),
+            )
+        });
         slowest = entries
             .iter()
             .map(|entry| median(&entry.throughput()))
             .fold(f64::INFINITY, f64::min);
     }
+
+    run.report.notes.extend(bottleneck.map(Into::into));
 
     let mut rates = run.workload.rates.clone();
     if rates.is_empty() {

@@ -270,6 +270,7 @@ pub(super) async fn play(
     scene: &'static str,
     trials: Vec<Trial>,
 ) -> Result<(), Fault> {
+    run.note_local_servers(scene);
     run.progress.inc_length(trials.len() as u64);
     run.progress.set_message(format!("{scene}: controls"));
     let controls = spawn_staggered(trials, |mut trial| async move {
