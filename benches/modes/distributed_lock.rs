@@ -2,7 +2,6 @@
 //! TTL and TCP_NODELAY, which every contender has in common.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use distributed_lock_core::error::LockError;
 use distributed_lock_core::traits::{DistributedLock, LockHandle, LockProvider};

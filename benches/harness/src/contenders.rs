@@ -18,7 +18,7 @@ use redis::io::tcp::TcpSettings;
 use crate::Fault;
 
 /// The report's note on the contenders' settings.
-pub(crate) const POLICY: &str = "All contenders use TCP_NODELAY, the same TTL and the same task \
+pub(crate) const POLICY: &str = "Compared libraries use TCP_NODELAY, the same TTL and the same task \
     counts. Other settings, including retry delays, are each library's defaults. If a library does \
     not wait for a held lock, the benchmark retries after a random delay whose maximum is a tenth \
     of the wait so far, clamped to 2 to 200 ms.";

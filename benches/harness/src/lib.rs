@@ -208,6 +208,10 @@ async fn play(
         (scene.play)(&mut run).await?;
     }
     progress.finish_and_clear();
+    // Fails if a server has restarted since its last turn.
+    for probe in run.stage.probes(usize::MAX) {
+        probe.work()?;
+    }
     if run.report.is_empty() {
         let reason = run.report.notes.get(general_notes).map_or(
             "these scenes need more nodes, or other servers",

@@ -129,6 +129,18 @@ impl Probe {
         Ok(redis::from_redis_value(replies.remove(0))?)
     }
 
+    /// Fails if the server refuses writes, for example because its memory is full.
+    pub(crate) fn check_writable(&self) -> Result<(), Fault> {
+        // The key never exists, so nothing is written. In a Redis Cluster, it may belong to another server.
+        let result = self.query(redis::cmd("SET").arg(&["bench-probe!never", "", "XX"]));
+        match result {
+            Err(fault) if self.direct_url().is_some() => {
+                Err(format!("the server refuses writes: {fault}").into())
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
     /// All sections of INFO.
     pub fn info(&self) -> Result<Info, Fault> {
         let text: String = self.query(redis::cmd("INFO").arg("all"))?;

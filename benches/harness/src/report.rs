@@ -187,7 +187,18 @@ impl Report {
             .any(|comparison| comparison.is_too_wide)
             .then(|| comparison::TOO_WIDE.to_owned());
         let scale = self.scale.as_ref().and_then(Scale::warning);
+        let overloaded = self
+            .timelines
+            .iter()
+            .filter(|timeline| timeline.before_per_s < 0.95 * timeline.rate)
+            .map(|timeline| {
+                format!(
+                    "loss: {} was overloaded before the node was killed, so its row is invalid",
+                    timeline.name
+                )
+            });
         doubts
+            .chain(overloaded)
             .chain(wide)
             .chain(scale)
             .chain(self.disturbance())

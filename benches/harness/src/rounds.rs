@@ -155,6 +155,11 @@ impl Entry {
             let others = all.saturating_sub(cpu.max(process_cpu) + work.cpu);
             others.as_secs_f64() / began.elapsed().as_secs_f64() / cores
         });
+        for (index, probe) in self.probes.iter().enumerate().filter(|_| turn.failures > 0) {
+            probe
+                .check_writable()
+                .map_err(|fault| format!("node {}: {fault}", index + 1))?;
+        }
         let is_served = !self.probes.is_empty();
         self.first_failure = self.first_failure.take().or(turn.first_failure.take());
         if turn.pairs_per_second() == 0.0 {

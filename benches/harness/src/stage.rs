@@ -245,6 +245,7 @@ fn probe(config: &Config, index: usize, tag: &str) -> Result<Option<Probe>, Faul
     };
     let probe = Probe::open(server)?;
     cleanup::check_rights(&probe, tag)?;
+    probe.check_writable()?;
     Ok(Some(probe))
 }
 

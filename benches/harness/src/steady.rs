@@ -45,7 +45,8 @@ pub(crate) fn bottleneck(
     hottest_share: f64,
 ) -> Option<&'static str> {
     let held_locks = pairs_per_s * load.hold.as_secs_f64();
-    if held_locks * hottest_share > NEAR_BOUND {
+    // A contended key is also busy while it passes to its next holder.
+    if held_locks * hottest_share > NEAR_BOUND / 2.0 && hottest_share * load.tasks as f64 > 1.0 {
         Some(
             "The hottest key limits the throughput, so neither the mode nor more nodes change it much.",
         )

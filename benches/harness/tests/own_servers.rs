@@ -140,6 +140,22 @@ fn a_restart_of_a_server_fails_the_run() {
 }
 
 #[test]
+fn a_full_server_is_named() {
+    let (folder, server) = (
+        tempdir().unwrap(),
+        RedisServer::start_with(&["--maxmemory", "1"]),
+    );
+    let (code, shown) = run(bench(
+        folder.path(),
+        &format!("--nodes {}", server.admin_url()),
+    ));
+    assert!(
+        code == 3 && shown.contains("node 1 of 1: the server refuses writes"),
+        "{shown}"
+    );
+}
+
+#[test]
 fn a_run_that_skips_every_scene_fails() {
     let (folder, server) = (tempdir().unwrap(), RedisServer::start());
     let (code, shown) = run(bench(

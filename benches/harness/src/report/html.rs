@@ -70,7 +70,7 @@ fn machine(report: &Report, page: &mut String) -> std::fmt::Result {
     writeln!(
         page,
         "<p class=\"small\">{} · ringlock {} · {} cores, {} · {} · {}<br><code>{}</code><br>\
-         A standard turn lasts {} ms after {} ms of warm-up. Contenders alternate for {} rounds, and \
+         A standard turn lasts {} ms after {} ms of warm-up. Contenders alternate for up to {} rounds, and \
          each ratio is the median of the per-round ratios. Intervals are 95% confidence intervals \
          for the median; with fewer than six rounds they show the full range instead. A pair is one \
          acquire and its release. Commands, bytes and CPU times are per pair. Commands include \
@@ -136,7 +136,8 @@ fn modes(report: &Report, page: &mut String) -> std::fmt::Result {
     tabulate(&modes.table, page)
 }
 
-fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
+/// Returns each plot with its title. A plot without data is `None`.
+fn all_plots(report: &Report) -> Result<Vec<(String, Option<plots::Plot>)>, Fault> {
     let tasks = |scene: &str| {
         let of_scene = report
             .measurements
@@ -149,15 +150,15 @@ fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
     };
     let mut plots = vec![
         (
-            "Throughput of your workload".to_owned(),
+            "Throughput of your workload; bars are intervals".to_owned(),
             plots::throughput(report, &[overview::FULL_SPEED])?,
         ),
         (
-            "Throughput, sharded and quorum".to_owned(),
+            "Throughput, sharded and quorum; bars are intervals".to_owned(),
             plots::throughput(report, &["side by side"])?,
         ),
         (
-            "Throughput compared with other libraries".to_owned(),
+            "Throughput compared with other libraries; bars are intervals".to_owned(),
             plots::throughput(report, &["one node", "five-node quorum"])?,
         ),
     ];
@@ -192,11 +193,15 @@ fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
         "Load balance across nodes, sharded".to_owned(),
         plots::balance(report)?,
     ));
+    Ok(plots)
+}
+
+fn figures(report: &Report, page: &mut String) -> Result<(), Fault> {
+    let plots = all_plots(report)?;
     if plots.iter().all(|(_, plot)| plot.is_none()) {
         return Ok(());
     }
-    page.push_str("<h2>Plots</h2>\n<p class=\"small\">Vertical bars are intervals.</p>\n");
-    page.push_str("<div class=\"plots\">\n");
+    page.push_str("<h2>Plots</h2>\n<div class=\"plots\">\n");
     for (title, plot) in plots {
         let Some(plot) = plot else { continue };
         // Axes and labels take the color of the page's text.

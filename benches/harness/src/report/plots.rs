@@ -229,7 +229,9 @@ fn draw(lines: Vec<Line>, axes: &Axes, top: Option<f64>) -> Result<Option<Plot>,
     let mut svg = String::new();
     {
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
-        let x = (low..high).log_scale();
+        // Only powers of ten are labeled, so the axis spans at least two.
+        let decade = 10_f64.powf(low.log10().floor());
+        let x = (decade..high.max(10.0 * decade)).log_scale();
         if axes.is_y_log {
             let lowest = ys().fold(f64::MAX, f64::min).max(1.0) * 0.7;
             let mut chart = chart(&area, x, (lowest..highest).log_scale())?;

@@ -128,7 +128,16 @@ impl Scale {
             point.nodes
         );
         match self.defect(point).or(baseline.defect()) {
-            None => Comparison::higher_is_better(what, ratios(&point.rounds, &baseline.rounds), ""),
+            None => Comparison::higher_is_better(
+                what,
+                ratios(&point.rounds, &baseline.rounds),
+                format!(
+                    "{} rounds; the spread of the keys allows {:.2}, and a result may exceed that by {}%",
+                    point.rounds.len(),
+                    point.busiest_share.recip(),
+                    TOLERANCE * 100.0
+                ),
+            ),
             Some(defect) => Comparison::higher_is_better(what, Vec::new(), defect),
         }
     }

@@ -175,7 +175,7 @@ pub(super) fn timelines(report: &Report) -> Table {
     };
     Table {
         title: "One of five local nodes is killed".into(),
-        header: "mode, arrivals/s, locks/s before, after, longest gap, failed",
+        header: "mode, arrivals/s, locks/s before, after, longest pause of all keys, failed",
         left: 1,
         rows: report.timelines.iter().map(row).collect(),
     }
@@ -235,7 +235,7 @@ pub(super) fn comparisons(report: &Report) -> Option<Table> {
     };
     let rows: Vec<Row> = report.comparisons.iter().map(row).collect();
     (!rows.is_empty()).then(|| Table {
-        title: "Comparisons".into(),
+        title: "Comparisons (the median of each round's result)".into(),
         header: "measure, result, interval, better",
         left: 1,
         rows,

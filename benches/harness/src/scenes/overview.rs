@@ -35,6 +35,11 @@ type Named = (MeasurementId, Arc<dyn Contender>);
 pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
     let nodes = run.stage.nodes.len();
     let quorum = run.workload.quorum(nodes);
+    if run.stage.owns_servers() {
+        run.note(
+            "Local nodes share this machine's cores, so only CPU-limited ones show scale-out.",
+        );
+    }
     if nodes < 3 {
         run.note("No quorum was measured, because that needs three nodes.");
     }

@@ -70,6 +70,7 @@ pub(crate) async fn transactions(run: &mut Run<'_>) -> Result<(), Fault> {
     let mut modes = if run.is_full { &MODES[..] } else { &MODES[..2] }.to_vec();
     modes.retain(|mode| mode.replicas <= run.stage.nodes.len());
     for workload in ALL {
+        run.progress.set_message(workload.name);
         let mut entries = Vec::new();
         for &mode in &modes {
             entries.push(entry(run, workload, mode, Wiring::Shared).await?);
