@@ -23,7 +23,7 @@ budgets=(
   "client acquire 1 1 512 11500"
   "client acquire 5 5 256 44500"
   "client scope 1 1 512 12500"
-  "client extend 1 1 512 10000"
+  "client extend 1 1 512 7500"
   "server extend 1 1 256 15000"
   "server fenced 1 1 64 96000"
 )
@@ -57,7 +57,9 @@ result=0
 for budget in "${budgets[@]}"; do
   read -r side call nodes replicas tasks most <<<"$budget"
   run=("$side" --call "$call" --nodes "$nodes" --replicas "$replicas" --tasks "$tasks" --pairs)
-  calls=$((2000 / tasks + 20))
+  calls=$((2000 / tasks + 2))
+  # A server's start-up varies more.
+  [ "$side" = client ] || calls=$((2000 / tasks + 20))
   # The difference of two runs has no start-up in it.
   once=$(count "${run[@]}" "$calls")
   twice=$(count "${run[@]}" $((2 * calls)))
