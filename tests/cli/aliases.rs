@@ -268,6 +268,11 @@ fn an_old_copy_is_not_bootstrapped_while_the_views_address_refuses_the_process()
     let testbed = Testbed::short(2, 2, 1);
     let copy = RedisServer::start();
     let mut client = testbed.servers[0].client();
+    // A shared identity check could expire during the copy.
+    redis::cmd("DEL")
+        .arg("ringlock!i")
+        .exec(&mut client)
+        .unwrap();
     for key in redis::cmd("KEYS")
         .arg("*")
         .query::<Vec<String>>(&mut client)

@@ -116,6 +116,13 @@ impl Pair {
 
     /// Waits until the replica has all of the primary's data, then detaches it.
     async fn part(&self) {
+        // Anything that the primary replicates later would rule out a partial resync: its pings, and
+        // the expiry of a shared identity check.
+        run(
+            &self.primary,
+            &["CONFIG", "SET", "repl-ping-replica-period", "3600"],
+        );
+        run(&self.primary, &["DEL", "ringlock!i"]);
         let offset = |server| fact(server, "replication", "master_repl_offset");
         eventually(LONG, "the replica has everything", || {
             offset(&self.primary) == offset(&self.replica)
