@@ -56,10 +56,6 @@ pub async fn repeat(
     tasks: usize,
     times: usize,
 ) -> Result<(), Fault> {
-    let patient = redis::AsyncConnectionConfig::new().set_response_timeout(None);
-    let data = redis::Client::open(server.socket_url())?
-        .get_multiplexed_async_connection_with_config(&patient)
-        .await?;
     match call {
         Call::Acquire => pairs(router, tasks, times).await,
         Call::Scope => {
@@ -85,6 +81,10 @@ pub async fn repeat(
             .await
         }
         Call::Fenced => {
+            let patient = redis::AsyncConnectionConfig::new().set_response_timeout(None);
+            let data = redis::Client::open(server.socket_url())?
+                .get_multiplexed_async_connection_with_config(&patient)
+                .await?;
             on_each_key(&data, tasks, |mut data, key| async move {
                 let (key, count) = (format!("{{{key}}}"), format!("{{{key}}}:count"));
                 let mut write = redis::pipe();

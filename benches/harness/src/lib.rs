@@ -45,7 +45,6 @@ mod worker;
 mod workloads;
 
 use std::io::IsTerminal as _;
-
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -169,7 +168,6 @@ async fn play(
     peers: &'static [Peer],
 ) -> Result<Report, Fault> {
     let plan = options.plan(effort);
-
     let progress = progress();
     let mut run = Run {
         workload,
@@ -208,6 +206,9 @@ async fn play(
         (scene.play)(&mut run).await?;
     }
     progress.finish_and_clear();
+    if !run.report.faults.is_clean() {
+        return Ok(run.report);
+    }
     // Fails if a server has restarted since its last turn.
     for probe in run.stage.probes(usize::MAX) {
         probe.work()?;

@@ -19,6 +19,7 @@ use super::contenders::POLICY;
 use super::control::Control;
 use super::rounds::{Measurement, Plan};
 use crate::Fault;
+use crate::steady::MIN_RATE_SHARE;
 use comparison::Comparison;
 use machine::Machine;
 use scale::Scale;
@@ -190,7 +191,7 @@ impl Report {
         let overloaded = self
             .timelines
             .iter()
-            .filter(|timeline| timeline.before_per_s < 0.95 * timeline.rate)
+            .filter(|timeline| timeline.before_per_s < MIN_RATE_SHARE * timeline.rate)
             .map(|timeline| {
                 format!(
                     "loss: {} was overloaded before the node was killed, so its row is invalid",

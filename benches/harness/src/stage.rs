@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use ringlock::Config;
 use ringlock::node::redis::inspect;
 
@@ -33,8 +33,8 @@ pub(crate) struct Stage {
     pub(crate) hot_share: f64,
     /// Distinguishes this run's state from any other's.
     tag: String,
-    /// The number of unique namespaces so far.
-    namespaces: AtomicUsize,
+    /// The namespaces that the run has used.
+    namespaces: Mutex<Vec<String>>,
     routed: BTreeMap<(usize, usize), (Routed, Arc<dyn Contender>)>,
     bare: BTreeMap<usize, Arc<dyn Contender>>,
     /// The proxies that implement `--delay`.
@@ -108,7 +108,7 @@ impl Stage {
             keys,
             hot_share,
             tag,
-            namespaces: AtomicUsize::new(0),
+            namespaces: Mutex::default(),
             routed: BTreeMap::new(),
             bare: BTreeMap::new(),
             _proxies: proxies,
@@ -160,12 +160,14 @@ impl Stage {
 
     /// Returns this run's namespace for the given name.
     pub(crate) fn namespace(&self, of: &str) -> String {
-        format!("{}-{of}", self.tag)
+        let namespace = format!("{}-{of}", self.tag);
+        self.namespaces.lock().push(namespace.clone());
+        namespace
     }
 
     /// Returns a new, unique namespace.
     pub(crate) fn own_namespace(&self, of: &str) -> String {
-        let before = self.namespaces.fetch_add(1, Ordering::Relaxed);
+        let before = self.namespaces.lock().len();
         self.namespace(&format!("{of}-{before}"))
     }
 
@@ -228,7 +230,8 @@ impl Stage {
         let mut result = Ok(());
         if self.has_user_servers() {
             for (index, probe) in self.probes(usize::MAX).iter().enumerate() {
-                if let Err(fault) = cleanup::remove_keys(probe, &self.tag) {
+                if let Err(fault) = cleanup::remove_keys(probe, &self.tag, &self.namespaces.lock())
+                {
                     let (node, tag) = (index + 1, &self.tag);
                     result = Err(format!("node {node} may still have keys with {tag} in their names, which are safe to delete: {fault}").into());
                 }

@@ -14,6 +14,9 @@ const MIN_CONTENDED_HOLDS: u32 = 400;
 /// The shortest turn of an open loop, in arrivals.
 const MIN_ARRIVALS: f64 = 5.0;
 
+/// The share of an open loop's rate below which a contender has not kept up.
+pub(crate) const MIN_RATE_SHARE: f64 = 0.95;
+
 /// From this share of a bound on, a rate is mostly the workload's.
 const NEAR_BOUND: f64 = 0.6;
 
@@ -79,7 +82,9 @@ pub(crate) fn doubt(
         _ if pairs_per_s > by_hottest_key * (1.0 + chance) => Some(format!(
             "exceeds the {by_hottest_key:.0} per second that the hottest key allows; use a longer --turn"
         )),
-        Pace::Open(rate) if pairs_per_s + load.span.as_secs_f64().recip() < 0.95 * rate => {
+        Pace::Open(rate)
+            if pairs_per_s + load.span.as_secs_f64().recip() < MIN_RATE_SHARE * rate =>
+        {
             Some(format!(
                 "reached only {pairs_per_s:.0} per second, so its latency grows with the length of the turn"
             ))

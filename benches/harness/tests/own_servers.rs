@@ -203,6 +203,17 @@ fn the_advice_for_a_restricted_user_works() {
     server.set_user("ringlock", &Vec::from_iter(advice.split(' ')));
     let (code, shown) = run(bench(folder.path(), &arguments));
     assert!(code == 0 && shown.contains("against rslock"), "{shown}");
+
+    server.set_user("ringlock", &["-scan"]);
+    let (code, shown) = run(bench(folder.path(), &arguments));
+    assert!(
+        code == 0 && !shown.contains("may still have keys"),
+        "{shown}"
+    );
+    for key in keys(&server) {
+        let ttl: i64 = cmd("PTTL").arg(&key).query(&mut server.client()).unwrap();
+        assert_ne!(ttl, -1, "{key} never expires");
+    }
 }
 
 #[test]

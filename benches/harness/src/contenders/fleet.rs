@@ -61,6 +61,10 @@ impl<L: Clone> Fleet<L> {
         Self { assign, ..self }
     }
 
+    fn router_of(&self, task: usize) -> usize {
+        (self.assign)(task) % self.lockers.len()
+    }
+
     /// Wraps each router's locker in another locker.
     pub(crate) fn map<M>(self, wrap: impl FnMut(L) -> M) -> Fleet<M> {
         Fleet {
@@ -74,7 +78,7 @@ impl<L: Locker> Locker for Fleet<L> {
     type Lease = (usize, L::Lease);
 
     async fn acquire(&self, task: usize, key: usize) -> Result<Self::Lease, Fault> {
-        let router = (self.assign)(task) % self.lockers.len();
+        let router = self.router_of(task);
         Ok((router, self.lockers[router].acquire(task, key).await?))
     }
 
@@ -92,6 +96,6 @@ impl<L: Locker> Locker for Fleet<L> {
         key: usize,
         section: CriticalSection<'_>,
     ) -> impl Future<Output = Result<ReleaseOutcome, Fault>> + Send {
-        self.lockers[(self.assign)(task) % self.lockers.len()].with_lock(task, key, section)
+        self.lockers[self.router_of(task)].with_lock(task, key, section)
     }
 }
