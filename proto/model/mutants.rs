@@ -12,64 +12,68 @@ use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::addresses::{
+use crate::engine::scenario::{Mutant, Scenario};
+use crate::engine::world::Explored;
+use crate::scenarios::addresses::{
     MOVED_AND_BUSY, MOVED_AND_SLOW, OUTDATED_ALIAS, OUTDATED_PASSWORD, STOPPED_ALIAS,
 };
-use crate::changes::{
+use crate::scenarios::changes::{
     ABORT_AGAIN, ABORT_TWICE, ABORT_UNSEEN, ABORT_VOTE, CARRY, CARRY_VANISH, FORGOTTEN_JOINT_PHASE,
     GROW, HANDOVER, NEW_OWNER_WIPED, OUT_OF_REACH, OUT_OF_REACH_BRIEFLY, OUT_OF_REACH_OF_FOUR,
     OUTDATE, OVERLAP, OWNER_RESYNCED, OWNER_WIPED, OWNER_WIPED_LONGER, PAXOS, PAXOS_RESYNC,
     PAXOS_WIPE, RAISED, RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK,
     WIPED_TWICE,
 };
-use crate::deployments::{
+use crate::scenarios::deployments::{
     DEMOTED_UNSEEN, DURABLE, EMPTY_MEMBER_OF_TWO, FAILBACK, FAILED_CHECK, FAILOVER,
     FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START, LARGER_FILE,
     NEVER_STOPPED, OLD_SNAPSHOT, ONE_URL, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL,
     SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STALLED_LEADER, STOPPED_LATE,
     UNANNOUNCED,
 };
-use crate::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
-use crate::grace::{GRACE, GRACE_OF_THREE};
-use crate::interrupted_forces::{
+use crate::scenarios::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
+use crate::scenarios::grace::{GRACE, GRACE_OF_THREE};
+use crate::scenarios::interrupted_forces::{
     FORCE_IN_CHANGE, FORCE_WITH_LEAVING_FILE, FORCE_WITH_NEWER_FILE, FORCE_WITH_PARTIAL_FILES,
     OUTDATED_FORCE,
 };
-use crate::losses::{
+use crate::scenarios::locking::{
+    CUT_OFF, EXTENDS, FORCED, FORCED_LATE_GRANT, FORCED_SLOW, LATE, LENGTHS, OVERTAKING, QUORUM,
+    REINITIALIZE, REINITIALIZE_THREE, RESTART, RESYNC, RESYNC_THREE, SINGLE, VANISH, VIEWS, WIPE,
+};
+use crate::scenarios::losses::{
     FORCE_OR_RESTART, LOST_AFTER_CHANGE, LOST_IN_CHANGE, NEVER_STUCK, OWNER_LAST, OWNER_LEFT,
     OWNER_LOST, REPLICAS_LOST, RIVAL_STARTS, RIVAL_VIEWS,
 };
-use crate::lowered_epochs::{
+use crate::scenarios::lowered_epochs::{
     EARLIER_SNAPSHOT, OLD_VIEW_RETURNS, RESTARTED_AFTER_RAISE, RESUMED_WITH_FEWER_NODES,
     RESUMED_WITH_OTHER_PREFIX, RESUMED_WITH_SHORTER_TTL, RESUMED_WITHOUT_WAIT,
     SNAPSHOT_ON_FORMER_PRIMARY,
 };
-use crate::mid_extend::MID_EXTEND;
-use crate::missed_changes::{
+use crate::scenarios::mid_extend::MID_EXTEND;
+use crate::scenarios::missed_changes::{
     FORCED_AFTER_MISSED_CHANGE, FORCED_WITHOUT_VIEW, LAGGING_REPLICA, LOST_DURING_CONNECT,
     MISSED_CHANGE, OUTDATED_COORDINATOR, OUTDATED_QUARANTINE, OUTDATED_RIVAL, OUTDATED_SINGLE_NODE,
     REFERRED_DURING_CONNECT, REJOINING, SNAPSHOT_DURING_CONNECT,
 };
-use crate::pipelined::{PARTS, PARTS_VIEWS};
-use crate::restarts::RESTARTS;
-use crate::retained::{
+use crate::scenarios::pipelined::{PARTS, PARTS_VIEWS};
+use crate::scenarios::restarts::RESTARTS;
+use crate::scenarios::retained::{
     RETAINED, RETAINED_ASLEEP, RETAINED_OF_THREE, RETAINED_READ, RETAINED_VIEWS,
 };
-use crate::scenario::{Mutant, Scenario};
-use crate::scenarios::{
-    CUT_OFF, EXTENDS, FORCED, FORCED_LATE_GRANT, FORCED_SLOW, LATE, LENGTHS, OVERTAKING, QUORUM,
-    REINITIALIZE, REINITIALIZE_THREE, RESTART, RESYNC, RESYNC_THREE, SINGLE, VANISH, VIEWS, WIPE,
+use crate::scenarios::sealed::{SEALED, SEALED_RIVALS, STEPPED};
+use crate::scenarios::shared::{
+    DOWNGRADE, READ_EXTENDS_OF_THREE, READ_WRITE, READ_WRITE_OF_THREE, READERS,
 };
-use crate::sealed::{SEALED, SEALED_RIVALS, STEPPED};
-use crate::shared::{DOWNGRADE, READ_EXTENDS_OF_THREE, READ_WRITE, READ_WRITE_OF_THREE, READERS};
-use crate::shared_servers::{
+use crate::scenarios::shared_servers::{
     CONTINUED, CONTINUED_BY_VOTE, CONTINUED_FROM_SNAPSHOT, CONTINUING_FILE, EVICTED,
 };
-use crate::spares::{OUTDATED_SPARE, QUARANTINED_SPARE, REFUSING_SPARE, SPARE_WITH_ROUTER};
-use crate::transferred::{
+use crate::scenarios::spares::{
+    OUTDATED_SPARE, QUARANTINED_SPARE, REFUSING_SPARE, SPARE_WITH_ROUTER,
+};
+use crate::scenarios::transferred::{
     ADOPTED_AGAIN, ADOPTED_IN_OVERLAP, HANDED, HANDED_OF_THREE, RESTORED_VIEWS,
 };
-use crate::world::Explored;
 
 fn is_caught(mutant: Mutant, scenario: Scenario) {
     let begun = Instant::now();
@@ -320,7 +324,9 @@ each_is_caught! { Mutant;
 
 /// Mutants of the world of semaphores.
 mod permits {
-    use crate::permits::{PERMITS, PERMITS_FEWER, PERMITS_OF_THREE, PermitMutant, is_caught};
+    use crate::components::permits::{
+        PERMITS, PERMITS_FEWER, PERMITS_OF_THREE, PermitMutant, is_caught,
+    };
 
     each_is_caught! { PermitMutant;
         with_permits_that_each_node_chooses: ChosenApart in PERMITS_OF_THREE,
@@ -332,7 +338,7 @@ mod permits {
 
 /// Mutants of the world of parallel seals.
 mod sealers {
-    use crate::sealers::{PARALLEL_SEALS, SealMutant, is_caught};
+    use crate::components::sealers::{PARALLEL_SEALS, SealMutant, is_caught};
 
     each_is_caught! { SealMutant;
         with_a_promise_of_the_sealed_node_only: OwnPromiseOnly in PARALLEL_SEALS,
@@ -342,7 +348,7 @@ mod sealers {
 
 /// Mutants of the wait queue.
 mod wait_queue {
-    use crate::wait_queue::{Mutant, WAIT_QUEUE, is_caught};
+    use crate::components::wait_queue::{Mutant, WAIT_QUEUE, is_caught};
 
     each_is_caught! { Mutant;
         without_waking_the_next_waiter: NoPromotion in WAIT_QUEUE,
@@ -354,7 +360,7 @@ mod wait_queue {
 
 /// Mutants of probes that operations share.
 mod shared_probes {
-    use crate::shared_probes::{Mutant, SHARED_PROBES, is_caught};
+    use crate::components::shared_probes::{Mutant, SHARED_PROBES, is_caught};
 
     each_is_caught! { Mutant;
         with_a_probe_dated_by_its_last_operation: JoinerTimeCounts in SHARED_PROBES,
@@ -364,7 +370,7 @@ mod shared_probes {
 
 /// Mutants of simultaneous try-locks.
 mod split_votes {
-    use crate::split_votes::{Mutant, SPLIT_VOTES, is_caught};
+    use crate::components::split_votes::{Mutant, SPLIT_VOTES, is_caught};
 
     each_is_caught! { Mutant;
         with_any_refusal_taken_for_a_holder: SplitReportedAsHeld in SPLIT_VOTES,
@@ -374,7 +380,7 @@ mod split_votes {
 
 /// Mutants of the confirmation of a contended grant.
 mod bare_majority {
-    use crate::bare_majority::{BARE_MAJORITY, Mutant, is_caught};
+    use crate::components::bare_majority::{BARE_MAJORITY, Mutant, is_caught};
 
     each_is_caught! { Mutant;
         with_one_try_at_a_blocked_node: BlockedNodeForgotten in BARE_MAJORITY,
@@ -384,7 +390,7 @@ mod bare_majority {
 
 /// Mutants of waiters near their deadlines.
 mod late_waiters {
-    use crate::late_waiters::{LATE_WAITERS, Mutant, is_caught};
+    use crate::components::late_waiters::{LATE_WAITERS, Mutant, is_caught};
 
     each_is_caught! { Mutant;
         with_a_race_for_every_release: AlwaysRaces in LATE_WAITERS,
@@ -393,7 +399,7 @@ mod late_waiters {
 
 /// Mutants of fences after an empty restart.
 mod counter_floors {
-    use crate::counter_floors::{BUSY_SERVER, Mutant, is_caught};
+    use crate::components::counter_floors::{BUSY_SERVER, Mutant, is_caught};
 
     each_is_caught! { Mutant;
         without_a_floor: NoFloor in BUSY_SERVER,
@@ -403,7 +409,7 @@ mod counter_floors {
 
 /// Mutants of addresses that move to a new primary.
 mod address_checks {
-    use crate::address_checks::{DEFAULTS, Mutant, is_caught};
+    use crate::components::address_checks::{DEFAULTS, Mutant, is_caught};
 
     each_is_caught! { Mutant;
         with_use_ignored: UseIgnored in DEFAULTS,
@@ -414,7 +420,7 @@ mod address_checks {
 
 /// Mutants of identity checks that clients share.
 mod shared_checks {
-    use crate::shared_checks::{Mutant, SHARED_CHECK, is_caught};
+    use crate::components::shared_checks::{Mutant, SHARED_CHECK, is_caught};
 
     each_is_caught! { Mutant;
         with_the_age_of_a_shared_check_ignored: AgeIgnored in SHARED_CHECK,

@@ -11,6 +11,7 @@
 
 mod page;
 mod readme;
+mod recipes;
 mod runner;
 mod session;
 mod shape;

@@ -1,0 +1,12 @@
+//! Small models of one mechanism each, with their own states and claims.
+
+pub(crate) mod address_checks;
+pub(crate) mod bare_majority;
+pub(crate) mod counter_floors;
+pub(crate) mod late_waiters;
+pub(crate) mod permits;
+pub(crate) mod sealers;
+pub(crate) mod shared_checks;
+pub(crate) mod shared_probes;
+pub(crate) mod split_votes;
+pub(crate) mod wait_queue;

@@ -1,0 +1,4 @@
+//! Invalid input, boundary values and failures.
+
+mod bad_input;
+mod bounds;

@@ -1,0 +1,58 @@
+//! `elect`: a command on one host at a time.
+
+use std::io::BufRead;
+
+use rustix::process::Signal;
+
+use crate::support::testbed::{Job, TTL, Testbed, WAIT};
+
+/// Prints the number of its term.
+fn candidate(testbed: &Testbed, note: &str) -> Job {
+    let script = format!("trap 'exit 5' TERM; echo $RINGLOCK_FENCE; {WAIT}");
+    let options = ["elect", "scheduler", "--ttl", TTL, "--note", note];
+    let command = ["--", "sh", "-c", &script];
+    Job::from_command(testbed, testbed.command(&[&options[..], &command].concat()))
+}
+
+fn term(line: &str) -> u64 {
+    line.trim().parse().expect("a number")
+}
+
+#[test]
+fn a_leader_that_lost_its_term_is_a_candidate_again() {
+    let testbed = Testbed::new(3, 3);
+    testbed.init();
+    let mut leader = candidate(&testbed, "10.0.0.1");
+    let first = term(&leader.first);
+    let (table, locks) = testbed.both(&["locks", "--key", "scheduler"], 0);
+    assert_eq!(locks["locks"][0]["note"], "10.0.0.1", "{table}");
+    assert!(table.contains("(10.0.0.1)"), "{table}");
+    assert_eq!(testbed.run(&["release", "scheduler", "--force"]).code, 0);
+    let mut line = String::new();
+    leader.lines.read_line(&mut line).unwrap();
+    let second = term(&line);
+    assert!(second > first, "{second} after {first}");
+    // What ends the program ends it in any term.
+    leader.signal(Signal::TERM);
+    let run = leader.end(false);
+    assert_eq!(run.code, 5, "{run:?}");
+    assert!(run.stderr.contains(&format!("term {first}")), "{run:?}");
+    assert_eq!(testbed.get(0, "scheduler"), None);
+}
+
+#[test]
+fn another_candidate_takes_over() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let leader = candidate(&testbed, "first");
+    std::thread::scope(|scope| {
+        let next = scope.spawn(|| candidate(&testbed, "second"));
+        leader.signal(Signal::TERM);
+        let first = term(&leader.first);
+        assert_eq!(leader.end(false).code, 5);
+        let next = next.join().unwrap();
+        assert!(term(&next.first) > first);
+        next.signal(Signal::TERM);
+        assert_eq!(next.end(false).code, 5);
+    });
+}

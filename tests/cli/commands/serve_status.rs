@@ -1,0 +1,256 @@
+//! `serve-status`: the page, its events, and the requests that it refuses.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::process::{Child, ChildStdout};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::support::testbed::{TOKEN, Testbed, until};
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT};
+
+/// A running `serve-status`.
+struct Site {
+    child: Child,
+    /// Kept open: the program may write to it.
+    _stdout: BufReader<ChildStdout>,
+    address: String,
+}
+
+/// The parts of an answer.
+#[derive(Debug)]
+struct Answer {
+    head: String,
+    body: String,
+}
+
+impl Site {
+    fn open(testbed: &Testbed, options: &[&str]) -> Self {
+        let arguments = ["serve-status", "--json", "--every", "500ms", "--listen"];
+        let mut command = testbed.command(&[&arguments, options].concat());
+        let mut child = command.spawn().unwrap();
+        let mut stdout = BufReader::new(child.stdout.take().unwrap());
+        let mut report = String::new();
+        while !report.ends_with("}\n") {
+            assert_ne!(stdout.read_line(&mut report).unwrap(), 0, "{report}");
+        }
+        let report: Value = serde_json::from_str(&report).unwrap();
+        let url = report["url"].as_str().unwrap();
+        let address = url.trim_start_matches("http://").trim_end_matches('/');
+        Self {
+            child,
+            address: address.into(),
+            _stdout: stdout,
+        }
+    }
+
+    fn connect(&self) -> TcpStream {
+        let stream = TcpStream::connect(&self.address).unwrap();
+        stream.set_read_timeout(Some(2 * TEST_TIMEOUT)).unwrap();
+        stream
+    }
+
+    fn ask(&self, method: &str, path: &str, host: &str) -> Answer {
+        self.send(&format!("{method} {path} HTTP/1.1\r\nHost: {host}"))
+    }
+
+    /// Sends a request with this head.
+    fn send(&self, head: &str) -> Answer {
+        let mut stream = self.connect();
+        write!(stream, "{head}\r\nConnection: close\r\n\r\n").unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).unwrap();
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        Answer {
+            head: head.into(),
+            body: body.into(),
+        }
+    }
+
+    fn get(&self, path: &str) -> Answer {
+        self.ask("GET", path, &self.address)
+    }
+
+    /// Waits until the servers were asked.
+    fn status(&self) -> Value {
+        let mut status = Value::Null;
+        until("there is a status", || {
+            status = serde_json::from_str(&self.get("/status.json").body).unwrap();
+            !status.is_null()
+        });
+        status
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[test]
+fn the_page_shows_the_cluster_and_no_secret() {
+    let (server, port) = RedisServer::start_on_tcp(&["--requirepass", "s3cret"]);
+    let mut testbed = Testbed::from_servers(vec![server], 1);
+    let url = format!("redis://:s3cret@127.0.0.1:{port}");
+    testbed.configure(&[url], 1, "");
+    testbed.init();
+    let holder = testbed.run(&["exec", "k", "--", "true"]);
+    assert_eq!(holder.code, 0, "{holder:?}");
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    let status = site.status();
+    assert_eq!(status["nodes"][0]["state"], "serving", "{status:#}");
+    let page = site.get("/");
+    assert!(page.head.starts_with("HTTP/1.1 200 OK"), "{page:?}");
+    for part in [
+        "1 of 1 nodes serve view",
+        "<path",
+        "page.js",
+        &format!("127.0.0.1:{port}"),
+    ] {
+        assert!(page.body.contains(part), "{part}: {page:?}");
+    }
+    assert!(!page.body.contains("s3cret") && !status.to_string().contains("s3cret"));
+    assert!(
+        page.head
+            .to_lowercase()
+            .contains("content-security-policy: default-src 'none'")
+    );
+    for (path, kind) in [("/page.css", "text/css"), ("/page.js", "text/javascript")] {
+        let part = site.get(path);
+        assert!(
+            part.head.contains(kind) && !part.body.is_empty(),
+            "{part:?}"
+        );
+    }
+    testbed.servers.clear();
+}
+
+/// The port itself may be taken on this machine.
+#[test]
+fn only_this_machine_reaches_it_by_default() {
+    let help = Testbed::from_servers(Vec::new(), 1).run(&["serve-status", "--help"]);
+    for default in ["[default: 127.0.0.1:7464]", "[default: 2s]"] {
+        assert!(help.stdout.contains(default), "{default}: {help:?}");
+    }
+}
+
+#[test]
+fn events_bring_each_poll_and_names_are_escaped() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    site.status();
+    let mut stream = site.connect();
+    write!(stream, "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    let lines = BufReader::new(stream).lines().map(Result::unwrap);
+    let mut lines = lines.filter(|line| line.starts_with("data: "));
+    assert!(lines.next().unwrap().contains("<path"));
+    testbed.set(0, "<script>alert(1)</script>", TOKEN, 60_000);
+    let found = lines.take(100).find(|line| line.contains("alert(1)"));
+    let found = found.expect("the lock is reported");
+    assert!(
+        found.contains("&lt;script&gt;") && !found.contains("<script"),
+        "{found}"
+    );
+    assert!(!found.contains("<path"), "the ring is sent again: {found}");
+}
+
+/// A browser sends the requests of other sites' pages with their `Origin`, and lets them read
+/// what the answer allows.
+#[test]
+fn pages_of_other_sites_may_read_nothing() {
+    let testbed = Testbed::new(1, 1);
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    for (request, code) in [
+        ("GET /", 200),
+        ("GET /status.json", 200),
+        ("HEAD /events", 200),
+        ("OPTIONS /status.json", 405),
+        ("POST /status.json", 405),
+    ] {
+        let address = &site.address;
+        let answer = site.send(&format!(
+            "{request} HTTP/1.1\r\nHost: {address}\r\nOrigin: https://other.example"
+        ));
+        let head = answer.head.to_lowercase();
+        assert!(
+            head.starts_with(&format!("http/1.1 {code} ")),
+            "{request}: {head}"
+        );
+        assert!(!head.contains("access-control-allow"), "{request}: {head}");
+        let policy = "cross-origin-resource-policy: same-origin";
+        assert!(head.contains(policy), "{request}: {head}");
+    }
+}
+
+#[test]
+fn only_own_names_and_pages_are_answered() {
+    let testbed = Testbed::new(1, 1);
+    let site = Site::open(&testbed, &["127.0.0.1:0", "--host", "status.example"]);
+    for (method, path, host, code) in [
+        ("GET", "/", "localhost:1", 200),
+        ("GET", "/", "[::1]", 200),
+        ("GET", "/", "Status.example:443", 200),
+        ("HEAD", "/", "127.0.0.1", 200),
+        ("GET", "/status.json", "rebound.example", 421),
+        ("GET", "/", "localhost.rebound.example", 421),
+        ("GET", "/", "", 421),
+        ("GET", "/ringlock.toml", "localhost", 404),
+        ("GET", "/../ringlock.toml", "localhost", 404),
+        ("POST", "/", "localhost", 405),
+    ] {
+        let answer = site.ask(method, path, host);
+        let expected = format!("HTTP/1.1 {code} ");
+        assert!(
+            answer.head.starts_with(&expected),
+            "{method} {path} {host}: {answer:?}"
+        );
+    }
+}
+
+#[test]
+fn connections_are_limited_and_signals_end_it() {
+    let testbed = Testbed::new(1, 1);
+    let mut site = Site::open(&testbed, &["127.0.0.1:0"]);
+    // Connected in this order, so they are accepted in this order.
+    let open: Vec<TcpStream> = (0..64).map(|_| site.connect()).collect();
+    let mut one_more = String::new();
+    site.connect().read_to_string(&mut one_more).unwrap();
+    assert!(one_more.starts_with("HTTP/1.1 503 "), "{one_more}");
+    drop(open);
+    until("there is room again", || {
+        let mut stream = site.connect();
+        // It may be refused before it is sent.
+        let _ = write!(stream, "HEAD / HTTP/1.0\r\nHost: localhost\r\n\r\n");
+        let mut answer = String::new();
+        let _ = stream.read_to_string(&mut answer);
+        answer.contains(" 200 ")
+    });
+    kill_process(Pid::from_child(&site.child), Signal::TERM).unwrap();
+    assert_eq!(site.child.wait().unwrap().code(), Some(143));
+}
+
+#[test]
+fn listening_elsewhere_is_warned_of_and_a_taken_port_is_named() {
+    let testbed = Testbed::new(1, 1);
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    let run = testbed.run(&["serve-status", "--listen", &site.address]);
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(
+        run.stderr.contains(&site.address) && run.stderr.contains("--listen"),
+        "{run:?}"
+    );
+
+    let mut open = testbed.command(&["serve-status", "--listen", "0.0.0.0:0"]);
+    let mut open = open.spawn().unwrap();
+    let mut warning = String::new();
+    BufReader::new(open.stderr.take().unwrap())
+        .read_line(&mut warning)
+        .unwrap();
+    open.kill().unwrap();
+    open.wait().unwrap();
+    assert!(warning.contains("no authentication"), "{warning}");
+}

@@ -1,0 +1,80 @@
+//! Settings in URLs that stand in for a configuration.
+
+use ringlock_test_support::RedisServer;
+
+use crate::support::testbed::{Run, TOKEN, Testbed};
+
+/// Returns a server, and its URL up to the query.
+fn server() -> (Testbed, String) {
+    let (server, port) = RedisServer::start_on_tcp(&[]);
+    (
+        Testbed::from_servers(vec![server], 1),
+        format!("redis://127.0.0.1:{port}"),
+    )
+}
+
+fn try_job(testbed: &Testbed, url: &str) -> Run {
+    testbed.run(&["--nodes", url, "exec", "-n", "job", "--", "true"])
+}
+
+#[test]
+fn they_apply_to_a_new_cluster() {
+    let (testbed, url) = server();
+    for (query, problem) in [("init=never", "never"), ("init=now&replicas=3", "replicas")] {
+        let run = try_job(&testbed, &format!("{url}?{query}"));
+        assert!(run.code != 0 && run.stderr.contains(problem), "{run:?}");
+    }
+    redis::Cmd::set_ex("job", "old client", 600)
+        .exec(&mut testbed.servers[0].client())
+        .unwrap();
+    let url = format!("{url}?init=now&key_prefix=&max_ttl=1m");
+    let run = try_job(&testbed, &url);
+    assert!(
+        run.code == 6 && run.stderr.contains("warning: with init=now"),
+        "{run:?}"
+    );
+    testbed.both(&["--nodes", &url, "doctor"], 0);
+}
+
+#[test]
+fn an_existing_cluster_keeps_its_values_with_a_warning() {
+    let (testbed, url) = server();
+    testbed.both(&["--nodes", &url, "init", "--now"], 0);
+    testbed.set(0, "job", TOKEN, 600_000);
+    let url =
+        format!("{url}?key_prefix=app:&replicas=3&max_ttl=1m&view_lease=1s&namespace=x&pool=4");
+    let run = try_job(&testbed, &url);
+    assert_eq!(run.code, 6, "{run:?}");
+    let (doctor, _) = testbed.both(&["--nodes", &url, "doctor"], 4);
+    for name in ["key_prefix", "replicas", "max_ttl", "view_lease"] {
+        let warning = format!("{name} is set to");
+        assert!(
+            run.stderr.contains(&warning) && doctor.contains(&warning),
+            "{run:?} {doctor}"
+        );
+    }
+    assert!(doctor.contains("parameters: namespace, pool"), "{doctor}");
+    assert_eq!(
+        testbed
+            .run(&["--nodes", &url, "locks", "-o", "name"])
+            .stdout,
+        "job\n"
+    );
+}
+
+#[test]
+fn a_setting_in_the_url_of_a_file_gets_a_warning() {
+    let (testbed, url) = server();
+    testbed.configure(&[format!("{url}?key_prefix=")], 1, "");
+    let run = testbed.run(&["exec", "job", "--", "true"]);
+    assert!(run.stderr.contains("under [router]"), "{run:?}");
+}
+
+#[test]
+fn the_advice_at_a_first_start_works_as_printed() {
+    let (testbed, url) = server();
+    let run = try_job(&testbed, &format!("{url}?connect_timeout=1s"));
+    let advised = testbed.shell(run.stderr.split('`').nth(1).unwrap());
+    assert_eq!(advised.code, 0, "{advised:?}");
+    assert_eq!(try_job(&testbed, &url).code, 0);
+}

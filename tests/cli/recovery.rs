@@ -1,0 +1,16 @@
+//! Servers that lose data, refuse requests or return with an old state, and the commands that help.
+
+mod failed_bootstraps;
+mod failover;
+mod force;
+mod lost_clusters;
+mod missed_changes;
+mod old_views;
+mod other_addresses;
+mod raise_fences;
+mod readmit;
+pub(crate) mod refusing_servers;
+mod reused_servers;
+mod server_identity;
+mod snapshots;
+mod split_brain;

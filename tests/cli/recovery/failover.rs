@@ -1,0 +1,300 @@
+//! What the commands do and advise when nodes can fail over, and whether the advice works.
+
+use std::io::{BufRead, BufReader};
+
+use ringlock_test_support::edition::Edition;
+use ringlock_test_support::proxy::{Mode, Proxy, Target};
+use ringlock_test_support::{RedisCluster, RedisServer};
+use serde_json::Value;
+
+use crate::support::operator::succeed;
+use crate::support::servers::save;
+use crate::support::testbed::{JOINT, SHORT};
+use crate::support::testbed::{Job, Testbed, until};
+
+/// Starts a primary, and `replicas` replicas that are in sync with it.
+fn replicated(replicas: usize) -> (RedisServer, Vec<RedisServer>) {
+    let (primary, port) = RedisServer::start_on_tcp(&["--repl-diskless-sync-delay", "0"]);
+    let replica_of = ["--replicaof", "127.0.0.1", &port.to_string()];
+    let started = (0..replicas).map(|_| RedisServer::start_on_tcp(&replica_of).0);
+    let started = started.collect();
+    until("the replicas are in sync", || {
+        let mut info = redis::cmd("INFO");
+        let info: String = info
+            .arg("replication")
+            .query(&mut primary.client())
+            .unwrap();
+        info.matches("state=online").count() == replicas
+    });
+    (primary, started)
+}
+
+fn limit_writes(server: &RedisServer, min_replicas: u32, max_lag: u32) {
+    for setting in [
+        ("min-replicas-to-write", min_replicas),
+        ("min-replicas-max-lag", max_lag),
+    ] {
+        let mut config = redis::cmd("CONFIG");
+        config
+            .arg("SET")
+            .arg(setting)
+            .exec(&mut server.client())
+            .unwrap();
+    }
+}
+
+/// Returns the failover check of a `doctor` that exits with 0.
+#[track_caller]
+fn check(testbed: &Testbed) -> Value {
+    let run = testbed.run(&["doctor", "--json"]);
+    assert_eq!(run.code, 0, "{run:?}");
+    let report = run.json();
+    let mut checks = report["checks"].as_array().unwrap().iter();
+    checks
+        .find(|check| check["check"] == "failover")
+        .unwrap()
+        .clone()
+}
+
+#[track_caller]
+fn assert_warns(testbed: &Testbed, expected: &str) {
+    let check = check(testbed);
+    assert_eq!(check["verdict"], "warn", "{check}");
+    assert!(
+        check["detail"].as_str().unwrap().contains(expected),
+        "{check}"
+    );
+    let remedy = check["remedy"].as_str().unwrap();
+    for setting in ["min-replicas-to-write", "min-replicas-max-lag"] {
+        assert!(remedy.contains(setting), "{check}");
+    }
+}
+
+#[test]
+fn doctor_warns_from_half_of_the_nodes_on() {
+    let (first, _first_replicas) = replicated(1);
+    let (second, _second_replicas) = replicated(1);
+    let servers = vec![first, second, RedisServer::start(), RedisServer::start()];
+    let testbed = Testbed::from_servers(servers, 1);
+    let with = |nodes: &[usize]| {
+        let urls: Vec<String> = nodes.iter().map(|&at| testbed.servers[at].url()).collect();
+        testbed.configure(&urls, 1, "");
+        &testbed
+    };
+    assert_eq!(check(with(&[2, 3]))["verdict"], "ok");
+    assert_eq!(check(with(&[0, 2, 3]))["verdict"], "ok");
+    assert_warns(with(&[0]), "1 of 1 nodes");
+    assert_warns(with(&[0, 2]), "one failover can give a key two holders");
+    assert_warns(with(&[0, 1, 2]), "if 2 nodes have an old primary");
+    assert_warns(with(&[0, 1, 2, 3]), "2 of 4 nodes");
+    limit_writes(&testbed.servers[0], 1, 10);
+    assert_warns(with(&[0, 1, 2]), "1 of 3 nodes");
+    limit_writes(&testbed.servers[1], 1, 10);
+    assert_eq!(check(with(&[0, 1, 2]))["verdict"], "ok");
+}
+
+#[test]
+fn the_settings_that_doctor_accepts_stop_a_primary_that_loses_one_replica() {
+    let (primary, replicas) = replicated(2);
+    let testbed = Testbed::from_servers(vec![primary], 1);
+    testbed.configure(&testbed.urls(), 1, &SHORT.replace("1s", "3s"));
+    let primary = &testbed.servers[0];
+    assert_warns(&testbed, "a: min-replicas-to-write is 0, not 2");
+    limit_writes(primary, 1, 3);
+    assert_warns(&testbed, "a: min-replicas-to-write is 1, not 2");
+    limit_writes(primary, 2, 0);
+    assert_warns(&testbed, "a: min-replicas-max-lag is 0");
+    limit_writes(primary, 2, 3);
+    assert_eq!(check(&testbed)["verdict"], "ok");
+
+    let holder = Job::start(&testbed, &["k", "--ttl", "3s"], "echo held; sleep 60");
+    assert_eq!(holder.first, "held");
+    // As in a partition, the connection stays open and the replica falls silent.
+    replicas[0].freeze();
+    let run = holder.end(false);
+    assert_eq!(run.code, 7, "{run:?}");
+    let run = testbed.run(&["exec", "other", "-n", "--", "true"]);
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(run.stderr.contains("NOREPLICAS"), "{run:?}");
+    replicas[0].thaw();
+}
+
+#[test]
+fn doctor_does_not_trust_settings_that_it_cannot_read() {
+    let (primary, _replicas) = replicated(1);
+    limit_writes(&primary, 1, 10);
+    primary.set_user("default", &["-config"]);
+    primary.set_user("ringlock", &["-config"]);
+    assert_warns(
+        &Testbed::from_servers(vec![primary], 1),
+        "min-replicas-to-write cannot be read",
+    );
+}
+
+#[test]
+fn the_lag_must_be_below_the_node_timeout_of_a_redis_cluster() {
+    let cluster = RedisCluster::start(Edition::System);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
+    let tag = cluster.tags(0).next().unwrap();
+    testbed.configure(&[cluster.url(&tag)], 1, "");
+    let primary = cluster.server(0);
+    assert_warns(&testbed, "a: min-replicas-to-write is 0, not 1");
+    limit_writes(primary, 1, 10);
+    for (timeout, verdict) in [(11_900, "warn"), (12_000, "ok")] {
+        let mut config = redis::cmd("CONFIG");
+        config.arg(("SET", "cluster-node-timeout", timeout));
+        config.exec(&mut primary.client()).unwrap();
+        assert_eq!(check(&testbed)["verdict"], verdict);
+    }
+}
+
+#[test]
+fn doctor_fails_a_durable_node_in_a_redis_cluster() {
+    let cluster = RedisCluster::start(Edition::System);
+    let testbed = Testbed::from_servers(Vec::new(), 1);
+    testbed.configure(&[cluster.url(&cluster.tags(0).next().unwrap())], 1, "");
+    testbed.append("durable = true\n");
+    let (human, _) = testbed.both(&["doctor"], 4);
+    assert!(human.contains("routers ignore durable = true"), "{human}");
+}
+
+#[test]
+fn readmit_waits_for_a_server_that_has_no_replica_yet() {
+    let mut testbed = Testbed::with_times(3, 3, 1, SHORT);
+    testbed.servers[0].restart();
+    limit_writes(&testbed.servers[0], 1, 10);
+    let mut readmit = testbed.command(&["readmit", "--wait"]).spawn().unwrap();
+    let mut lines = BufReader::new(readmit.stderr.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("waiting for node a")));
+    limit_writes(&testbed.servers[0], 0, 10);
+    assert!(readmit.wait().unwrap().success());
+}
+
+#[test]
+fn a_file_that_names_a_promoted_replica_is_told_the_real_address() {
+    let (primary, replicas) = replicated(1);
+    let servers = vec![primary, RedisServer::start(), RedisServer::start()];
+    let testbed = Testbed::from_servers(servers, 1);
+    let mut urls = testbed.urls();
+    testbed.configure(&urls, 1, SHORT);
+    assert_eq!(testbed.run(&["init", "--now"]).code, 0);
+    let mut replica = replicas[0].client();
+    until("the view is replicated", || {
+        redis::cmd("EXISTS").arg("ringlock!id").query(&mut replica) == Ok(true)
+    });
+    redis::cmd("REPLICAOF")
+        .arg(&["NO", "ONE"])
+        .exec(&mut replica)
+        .unwrap();
+    urls[0] = replicas[0].url();
+    testbed.configure(&urls, 1, SHORT);
+    let (text, _) = testbed.both(&["status"], 4);
+    assert!(text.starts_with("all keys can be locked"), "{text}");
+    assert!(
+        text.contains("correct the url") && !text.contains("readmit"),
+        "{text}"
+    );
+}
+
+#[test]
+fn a_demoted_member_does_not_keep_processes_from_connecting() {
+    let testbed = Testbed::short(4, 4, 3);
+    let (_successor, port) = RedisServer::start_on_tcp(&[]);
+    let mut demote = redis::cmd("REPLICAOF");
+    demote
+        .arg("127.0.0.1")
+        .arg(port)
+        .exec(&mut testbed.servers[0].client())
+        .unwrap();
+    succeed(&testbed, "ringlock exec k -- true");
+    succeed(&testbed, "ringlock drain a");
+}
+
+#[test]
+fn a_former_primary_is_readmitted_after_the_restart_that_status_advises() {
+    let mut testbed = Testbed::new(4, 1);
+    let target = Target::new(testbed.servers[0].socket());
+    let virtual_ip = Proxy::on(testbed.folder.path().join("a"), target.clone(), Mode::Pass);
+    let mut urls = testbed.urls();
+    urls[0] = virtual_ip.url();
+    testbed.configure(&urls[..3], 1, SHORT);
+    succeed(&testbed, "ringlock init --now");
+    target.set(testbed.servers[3].socket());
+    succeed(&testbed, "ringlock readmit --wait");
+    target.set(testbed.servers[0].socket());
+    let (text, _) = testbed.both(&["status"], 4);
+    assert!(text.contains("restart the server"), "{text}");
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    succeed(&testbed, "ringlock readmit --wait && ringlock status");
+}
+
+#[test]
+fn doctor_does_not_count_joining_nodes_against_a_failover() {
+    let (primary, _replicas) = replicated(1);
+    let testbed =
+        Testbed::from_servers(vec![primary, RedisServer::start(), RedisServer::start()], 1);
+    let urls = testbed.urls();
+    testbed.configure(&urls[..1], 1, "");
+    succeed(&testbed, "ringlock init --now");
+    let plan = testbed.plan(&[
+        "add", "b", "--url", &urls[1], "--and", "add", "c", "--url", &urls[2],
+    ]);
+    testbed.interrupt(&["apply", &plan], JOINT);
+    let run = testbed.run(&["doctor"]);
+    assert!(
+        run.stdout
+            .contains("one failover can give a key two holders"),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn doctor_warns_of_any_failover_in_a_cluster_that_continues_after_a_data_loss() {
+    let (primary, _replicas) = replicated(1);
+    let testbed =
+        Testbed::from_servers(vec![primary, RedisServer::start(), RedisServer::start()], 1);
+    testbed.configure(&testbed.urls(), 1, "on_data_loss = \"continue\"");
+    succeed(&testbed, "ringlock init");
+    assert_eq!(check(&testbed)["verdict"], "warn");
+}
+
+#[test]
+fn a_list_with_the_old_and_the_new_server_of_a_node_creates_no_second_cluster() {
+    let (primary, replicas) = replicated(1);
+    let mut testbed = Testbed::from_servers(vec![primary], 1);
+    let (old, new) = (testbed.servers[0].url(), replicas[0].url());
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    succeed(&testbed, "ringlock init --now");
+    until("the replica has the view", || {
+        redis::Cmd::exists("ringlock!id")
+            .query(&mut replicas[0].client())
+            .unwrap()
+    });
+    testbed.servers[0].kill();
+    let mut promote = redis::cmd("REPLICAOF");
+    promote
+        .arg(&["NO", "ONE"])
+        .exec(&mut replicas[0].client())
+        .unwrap();
+    let (human, _) = testbed.both(&["doctor", "--nodes", &new], 4);
+    assert!(
+        human.contains("readmit") && !human.contains("empty server"),
+        "{human}"
+    );
+    // With another `on_data_loss` in the file, the stored view applies and keeps the old address.
+    let settings = format!("{SHORT}\non_data_loss = \"continue\"");
+    testbed.configure(std::slice::from_ref(&new), 1, &settings);
+    succeed(&testbed, "ringlock exec k -- true");
+
+    testbed.servers[0].restart();
+    testbed.servers[0].flush();
+    testbed.configure(&[old, new], 1, SHORT);
+    for command in ["exec k -- true", "init", "readmit --wait"] {
+        let run = testbed.shell(&format!("ringlock {command}"));
+        assert!(
+            run.code == 3 && run.stderr.contains("it has the state of node a"),
+            "{run:?}"
+        );
+    }
+}

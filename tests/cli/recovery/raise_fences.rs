@@ -1,0 +1,179 @@
+//! Fences after a total data loss: what `status` and `doctor` say, and `raise-fences`.
+
+use std::time::UNIX_EPOCH;
+
+use ringlock::Fence;
+use ringlock::proto::membership::raise::MAX_RAISED_EPOCH;
+use ringlock::proto::membership::view::View;
+use ringlock_test_support::RedisServer;
+use ringlock_test_support::shim::{self, Shim};
+
+use crate::support::testbed::Testbed;
+use crate::support::testbed::{JOINT, SHORT};
+
+/// The start of 2020, in hours since 1970.
+const EPOCH_ORIGIN: u64 = 438_288;
+
+#[track_caller]
+fn fence(testbed: &Testbed) -> Fence {
+    let run = testbed.run(&["exec", "k", "--", "sh", "-c", "echo $RINGLOCK_FENCE"]);
+    assert_eq!(run.code, 0, "{run:?}");
+    run.stdout.trim().parse().unwrap()
+}
+
+fn in_epoch(epoch: u32) -> String {
+    Fence::new(epoch, 1).unwrap().to_string()
+}
+
+fn epoch(testbed: &Testbed) -> u32 {
+    let status = testbed.run(&["status", "--json"]).json();
+    status["epoch"].as_u64().unwrap().try_into().unwrap()
+}
+
+#[test]
+fn fences_that_went_down_in_a_total_data_loss_are_raised() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    testbed.remove_init_now();
+    let run = testbed.run(&["raise-fences", &in_epoch(epoch(&testbed) + 48)]);
+    assert_eq!(run.code, 0, "{run:?}");
+    let stored = fence(&testbed);
+
+    // Being ahead is reported, and is no fault.
+    let (text, status) = testbed.both(&["status"], 0);
+    let until = status["epoch_ahead_until"].as_str().unwrap();
+    let time = humantime::parse_rfc3339(until).unwrap();
+    let seconds = time.duration_since(UNIX_EPOCH).unwrap().as_secs();
+    let hour_after = EPOCH_ORIGIN + u64::from(stored.epoch()) + 1;
+    assert_eq!(seconds, hour_after * 3600);
+    let (doctor, checks) = testbed.both(&["doctor"], 0);
+    assert_eq!(checks["verdict"], "ok", "{doctor}");
+    assert!(
+        doctor.contains(&format!("a total data loss before {until}")),
+        "{doctor}"
+    );
+    assert!(!text.contains("data loss"), "{text}");
+
+    testbed.servers.iter_mut().for_each(RedisServer::kill);
+    testbed.servers = (0..3).map(|_| RedisServer::start()).collect();
+    testbed.configure(&testbed.urls(), 1, SHORT);
+    let raise = ["raise-fences", &stored.to_string(), "--json"];
+    let run = testbed.run(&raise);
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(run.stderr.contains("ringlock init"), "{run:?}");
+    assert_eq!(testbed.run(&["init"]).code, 0);
+    assert!(fence(&testbed) < stored);
+
+    let raised = testbed.run(&raise).json();
+    assert_eq!(raised["is_raised"], true, "{raised}");
+    assert_eq!(raised["above"], stored.to_string());
+    assert!(fence(&testbed) > stored);
+    let repeated = testbed.run(&raise).json();
+    assert_eq!(repeated["is_raised"], false, "{repeated}");
+    assert_eq!(repeated["to"], raised["to"]);
+}
+
+#[test]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "the library that steps a server's clock is made for Linux"
+)]
+fn the_epoch_is_ahead_until_the_slowest_clock_has_passed_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let library = shim::compile(directory.path()).unwrap();
+    let mut shim = Shim::new(library, directory.path().join("settings"));
+    let testbed = Testbed::from_servers(vec![RedisServer::start_in(shim.environment())], 1);
+    // The view is rewritten to that of a cluster that was created three hours ago.
+    let topology = ringlock::Config::load(testbed.file()).unwrap().layout();
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600;
+    let old_epoch = u32::try_from(now - EPOCH_ORIGIN - 3).unwrap();
+    testbed.init();
+    let mut client = testbed.servers[0].client();
+    let mut read = redis::cmd("HGET");
+    let nonce: String = read
+        .arg("ringlock!m")
+        .arg("nonce")
+        .query(&mut client)
+        .unwrap();
+    let nonces = [("a".to_owned(), nonce.into())].into();
+    let view = View::stable(old_epoch, topology, &nonces).unwrap();
+    redis::pipe()
+        .set("ringlock!id", view.id().to_string())
+        .hset("ringlock!m", "doc", &**view.document())
+        .exec(&mut client)
+        .unwrap();
+
+    let (text, status) = testbed.both(&["status"], 0);
+    assert_eq!(status["epoch"], old_epoch);
+    assert!(status["epoch_ahead_until"].is_null(), "{status}");
+    assert!(!text.contains("total data loss"), "{text}");
+    let (doctor, _) = testbed.both(&["doctor"], 0);
+    assert!(
+        doctor.contains("tokens would keep increasing after a total data loss"),
+        "{doctor}"
+    );
+
+    shim.step(-5 * 3_600_000);
+    let (_, status) = testbed.both(&["status"], 0);
+    assert!(status["epoch_ahead_until"].is_string(), "{status}");
+}
+
+#[test]
+fn implausible_fences_are_refused_and_change_nothing() {
+    let testbed = Testbed::short(1, 1, 1);
+    let before = epoch(&testbed);
+    let start_of_epoch = u64::from(before + 10) << 44;
+    let far_ahead = in_epoch(before + 2 * 365 * 24);
+    for (fence, expected) in [
+        ("-5", "without a sign"),
+        ("0", "from 1 to"),
+        ("", "from 1 to"),
+        ("twelve", "from 1 to"),
+        ("9223372036854775808", "from 1 to"),
+        ("1.0757621766160384e+18", "floating-point"),
+        ("1075762176616038401.0", "floating-point"),
+        (&start_of_epoch.to_string(), "rounded"),
+        (&(start_of_epoch - 16).to_string(), "rounded"),
+        (&far_ahead, "--allow-far-ahead"),
+    ] {
+        let run = testbed.run(&["raise-fences", fence]);
+        assert_eq!(run.code, 2, "{fence}: {run:?}");
+        assert!(run.stderr.contains(expected), "{fence}: {run:?}");
+    }
+    let reserved = in_epoch(MAX_RAISED_EPOCH);
+    let run = testbed.run(&["raise-fences", &reserved, "--allow-far-ahead"]);
+    assert_eq!(run.code, 2, "{run:?}");
+    assert!(run.stderr.contains("top eighth"), "{run:?}");
+    assert_eq!(epoch(&testbed), before);
+
+    let run = testbed.run(&["raise-fences", &far_ahead, "--allow-far-ahead"]);
+    assert_eq!(run.code, 0, "{run:?}");
+    assert!(fence(&testbed) > far_ahead.parse().unwrap());
+}
+
+#[test]
+fn a_raise_fails_while_a_node_is_unreachable() {
+    let testbed = Testbed::short(3, 3, 1);
+    let stored = in_epoch(epoch(&testbed) + 48);
+    testbed.servers[2].freeze();
+    let run = testbed.run(&["raise-fences", &stored, "--patience", "1s"]);
+    testbed.servers[2].thaw();
+    assert_eq!(run.code, 3, "{run:?}");
+    for part in ["c does not answer", "repeat the command"] {
+        assert!(run.stderr.contains(part), "{run:?}");
+    }
+    let run = testbed.run(&["raise-fences", &stored]);
+    assert_eq!(run.code, 0, "{run:?}");
+    testbed.both(&["status"], 0);
+}
+
+#[test]
+fn a_raise_is_refused_during_a_membership_change() {
+    let testbed = Testbed::with_times(1, 1, 1, "max_ttl = \"30s\"");
+    let plan = testbed.plan(&["reweight", "a", "2"]);
+    assert_eq!(testbed.interrupt(&["apply", &plan], JOINT).code, 130);
+    let joint = epoch(&testbed);
+    let run = testbed.run(&["raise-fences", &in_epoch(joint + 48)]);
+    assert_eq!(run.code, 3, "{run:?}");
+    assert!(run.stderr.contains("a change is in progress"), "{run:?}");
+    assert_eq!(epoch(&testbed), joint);
+}
