@@ -7,9 +7,13 @@ use std::time::Duration;
 use ringlock_ring::{DEFAULT_VNODES, Format};
 use serde::{Deserialize, Serialize, Serializer};
 
+use self::origin::Origin;
+use self::retain::RetainRules;
+use self::url_settings::UrlSettings;
 use crate::proto::confusables::trimmed;
 use crate::proto::lease::Ttl;
 use crate::proto::membership::cluster_name::DEFAULT_KEY_PREFIX;
+use crate::proto::membership::identity::names_redis_cluster;
 use crate::proto::membership::topology::{MAX_DURATION, Node, Override, PermitLimit, Topology};
 use crate::proto::membership::view::View;
 
@@ -19,14 +23,12 @@ mod duration;
 pub(crate) mod environment;
 mod error;
 mod file;
-mod key_prefix;
 mod node;
 #[cfg(feature = "redis")]
 pub(crate) mod node_url;
 pub(crate) mod origin;
 mod password;
 pub(crate) mod retain;
-mod setters;
 mod shown_url;
 pub(crate) mod source_text;
 pub(crate) mod text_file;
@@ -39,11 +41,8 @@ pub use self::duration::parse_duration;
 pub(crate) use self::environment::expand_variables;
 pub use self::error::ConfigError;
 pub use self::node::NodeConfig;
-use self::origin::Origin;
 pub use self::password::Password;
 pub use self::retain::RetainConfig;
-use self::retain::RetainRules;
-use self::url_settings::UrlSettings;
 #[doc(inline)]
 pub use crate::proto::membership::data_loss::OnDataLoss;
 
@@ -467,6 +466,31 @@ impl Config {
         let nonces = topology.nodes.iter().map(nonce).collect();
         Ok(View::stable(1, topology, &nonces)?)
     }
+
+    /// Adds a node.
+    #[must_use]
+    pub fn node(mut self, node: NodeConfig) -> Self {
+        self.nodes.push(node);
+        self
+    }
+
+    /// Sets the number of replicas for the keys that begin with `prefix`; the longest
+    /// match applies.
+    #[must_use]
+    pub fn override_replicas(mut self, prefix: impl Into<String>, replicas: usize) -> Self {
+        let prefix = prefix.into();
+        self.overrides.push(Override { prefix, replicas });
+        self
+    }
+
+    /// Sets the number of permits for each semaphore whose key starts with `prefix`. The longest
+    /// matching prefix applies.
+    #[must_use]
+    pub fn permits(mut self, prefix: impl Into<String>, permits: u16) -> Self {
+        let prefix = prefix.into();
+        self.permits.push(PermitLimit { prefix, permits });
+        self
+    }
 }
 
 /// Checks that a `max_ttl` or `view_lease` is between 100 ms and 24 hours.
@@ -510,6 +534,114 @@ fn format<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Format, D::Error
 
 fn format_name<S: Serializer>(format: &Format, out: S) -> Result<S::Ok, S::Error> {
     out.collect_str(format)
+}
+
+/// Defines methods that set one field and return `self`.
+macro_rules! setters {
+    ($($owner:ident { $($field:ident: $type:ty = $value:expr;)* })*) => {$(
+        impl $owner {$(
+            #[doc = concat!("Sets the field `", stringify!($field), "`.")]
+            #[must_use]
+            pub fn $field(mut self, $field: $type) -> Self {
+                self.$field = $value;
+                self
+            }
+        )*}
+    )*};
+}
+
+setters! {
+    Config {
+        router: RouterConfig = router;
+        ring: RingConfig = ring;
+        tls: TlsConfig = tls;
+    }
+    RouterConfig {
+        replicas: usize = replicas;
+        ttl: Duration = ttl;
+        max_ttl: Duration = max_ttl;
+        view_lease: Duration = view_lease;
+        wait: Duration = wait;
+        max_hold: Duration = max_hold;
+        retain: Duration = retain;
+        max_local_handoffs: u32 = max_local_handoffs;
+        shared_leases: bool = shared_leases;
+        node_timeout: Duration = Some(node_timeout);
+        connect_timeout: Duration = connect_timeout;
+        key_prefix: impl Into<String> = key_prefix.into();
+        namespace: impl Into<String> = namespace.into();
+        init: Init = init;
+        on_data_loss: OnDataLoss = on_data_loss;
+        on_mismatch: OnMismatch = on_mismatch;
+        label: impl Into<String> = Some(label.into());
+    }
+    RingConfig {
+        format: Format = format;
+        vnodes: u32 = vnodes;
+    }
+    NodeConfig {
+        username: impl Into<String> = Some(username.into());
+        password: Password = Some(password);
+        weight: u32 = weight;
+        zone: impl Into<String> = Some(zone.into());
+        host: impl Into<String> = Some(host.into());
+        anchor: impl Into<String> = Some(anchor.into());
+        durable: bool = durable;
+    }
+    TlsConfig {
+        ca: impl Into<PathBuf> = Some(ca.into());
+        certificate: impl Into<PathBuf> = Some(certificate.into());
+        key: impl Into<PathBuf> = Some(key.into());
+        name: impl Into<String> = Some(name.into());
+    }
+}
+
+#[doc(hidden)]
+impl Config {
+    /// The advice for a configured prefix that is not the cluster's.
+    pub const KEY_PREFIX_REMEDY: &str = "if the cluster's prefix is the wrong one, for example because other lock clients share your keys, follow \"Changing the key prefix\" in the guide's chapter on migration; otherwise configure the cluster's prefix";
+
+    /// Returns true if the cluster's key prefix replaces the configured one (C12). Earlier releases
+    /// ignored a prefix in a URL, so applying it could move an upgraded service to other keys.
+    pub fn adopts_key_prefix(&self) -> bool {
+        self.router.key_prefix == RouterConfig::default().key_prefix
+            || self.has_key_prefix_from_url()
+    }
+
+    /// Returns true if a URL parameter has set the key prefix.
+    pub fn has_key_prefix_from_url(&self) -> bool {
+        self.url_settings
+            .as_ref()
+            .and_then(|it| it.text("key_prefix"))
+            == Some(&self.router.key_prefix)
+    }
+
+    /// Returns why an empty key prefix does not exclude other lock clients in `topology`, and the
+    /// remedy.
+    pub fn key_sharing_problem(topology: &Topology) -> Option<(String, String)> {
+        const PROBLEM: &str =
+            "key_prefix is empty, but ringlock and other lock clients do not exclude each other";
+        if topology
+            .nodes
+            .iter()
+            .any(|it| names_redis_cluster(&it.address))
+        {
+            return Some((
+                format!(
+                    "{PROBLEM}, because ringlock adds a hash tag to each key in a Redis Cluster"
+                ),
+                "while such clients run, take their lock too: see the guide's chapter on migration"
+                    .into(),
+            ));
+        }
+        let nodes = topology.nodes.len();
+        let overrides = topology.overrides.iter().map(|it| it.replicas);
+        let fewest = overrides.fold(topology.replicas, usize::min);
+        (fewest < nodes).then(|| (
+            format!("{PROBLEM}, because a key is locked on only {fewest} of the {nodes} nodes"),
+            "while such clients run, use only their servers, and set replicas to the number of nodes (in a running cluster, with `ringlock plan`); if none is left, nothing is needed".into(),
+        ))
+    }
 }
 
 #[cfg(test)]

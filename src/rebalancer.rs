@@ -43,9 +43,9 @@ pub use crate::proto::membership::view::View;
 pub use crate::proto::node::message::ViewId;
 
 use crate::clock::StallAwareTimeout;
-use crate::cluster::fan_out;
+use crate::cluster::control::fan_out;
+use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
-use crate::cluster::snapshot::ClusterSnapshot;
 use crate::lease::leases::Leases;
 use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::transition::Goal;

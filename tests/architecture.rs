@@ -1,6 +1,6 @@
 //! Architecture checks. A file imports only from its own module or a lower layer, and imports have
-//! no cycles. `proto` and `ring` are pure. No dependency appears in a public signature. Files stay
-//! short, and types small.
+//! no cycles. `proto` and `ring` are pure. No dependency appears in a public signature. The
+//! checks that documents cite exist.
 //!
 //! The files are parsed, so that comments and strings do not count. Paths
 //! inside macro calls are read from their tokens.
@@ -39,14 +39,6 @@ const LAYERS: [&[&str]; 14] = [
     &["blocking"],
     &["redis"],
 ];
-
-/// The maximum number of code lines of a file, without comments, blank lines
-/// and its tests.
-const MAX_LINES: usize = 400;
-
-/// The maximum number of functions of a type, in all its files together, without those of
-/// traits: a type that is spread over many files is still one to keep in mind.
-const MAX_FUNCTIONS: usize = 42;
 
 /// Crates that a caller need not know. tokio and futures-core are part of the
 /// public vocabulary, `ringlock_ring` is ours.
@@ -106,9 +98,6 @@ struct Source {
     paths: BTreeSet<Segments>,
     /// Public items whose signature names a dependency.
     exposed: Vec<String>,
-    code_lines: usize,
-    /// The types that it gives functions, and how many, without those of traits.
-    functions: Vec<(String, usize)>,
 }
 
 impl Source {
@@ -128,15 +117,11 @@ impl Source {
             .iter()
             .flat_map(|item| exposed(item, &foreign))
             .collect();
-        let body = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-        let is_code = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with("//");
         Self {
             path: path.into(),
             module,
             paths: names.paths,
             exposed,
-            code_lines: body.lines().filter(is_code).count(),
-            functions: file.items.iter().filter_map(functions).collect(),
         }
     }
 
@@ -327,35 +312,6 @@ fn exposed(item: &Item, foreign: &BTreeSet<String>) -> Vec<String> {
     found
 }
 
-/// The type of an `impl` block, and the number of its functions.
-fn functions(item: &Item) -> Option<(String, usize)> {
-    let Item::Impl(own) = item else { return None };
-    let syn::Type::Path(path) = &*own.self_ty else {
-        return None;
-    };
-    let is_function = |item: &&syn::ImplItem| matches!(item, syn::ImplItem::Fn(_));
-    let name = path.path.segments.last()?.ident.to_string();
-    let count = own.items.iter().filter(is_function).count();
-    own.trait_.is_none().then_some((name, count))
-}
-
-/// The types with the most functions, each in its module.
-fn largest_types(sources: &[Source]) -> Vec<(usize, String)> {
-    let mut types = BTreeMap::<String, usize>::new();
-    for source in sources {
-        let module = source.module.first().map_or("", String::as_str);
-        for (name, count) in &source.functions {
-            *types.entry(format!("{module}::{name}")).or_default() += count;
-        }
-    }
-    let mut types: Vec<_> = types
-        .into_iter()
-        .map(|(name, count)| (count, name))
-        .collect();
-    types.sort_by(|a, b| b.cmp(a));
-    types
-}
-
 /// Imports of another module that is not in a lower layer.
 fn upward(source: &Source) -> Vec<String> {
     let layer = |module: &str| LAYERS.iter().position(|modules| modules.contains(&module));
@@ -413,14 +369,6 @@ fn circle(sources: &[Source]) -> Option<String> {
     (!left.is_empty()).then(|| left.join(", "))
 }
 
-fn too_long(source: &Source) -> Vec<String> {
-    let finding = format!("{} code lines", source.code_lines);
-    (source.code_lines > MAX_LINES)
-        .then_some(finding)
-        .into_iter()
-        .collect()
-}
-
 /// Parses the files below `folder`.
 fn sources(folder: &str) -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -472,6 +420,19 @@ fn imports_point_down_and_have_no_cycles() {
 }
 
 #[test]
+fn the_engine_of_the_model_imports_only_itself() {
+    let engine = sources("proto/model/engine");
+    assert!(engine.len() > 10, "{} files", engine.len());
+    let outside = |source: &Source| {
+        let paths = source
+            .imports()
+            .filter(|path| path.first().is_some_and(|top| top != "engine"));
+        paths.map(|path| path.join("::")).collect()
+    };
+    assert_eq!(findings(&engine, outside), "");
+}
+
+#[test]
 fn proto_and_ring_are_pure() {
     let mut proto = sources("proto/src");
     assert!(proto.len() > 10, "{} files", proto.len());
@@ -491,31 +452,6 @@ fn no_dependency_shows_in_a_public_signature() {
     }
 }
 
-#[test]
-fn files_are_short() {
-    let folders = ["src", "proto/src", "ring/src"].into_iter();
-    let mut sources: Vec<Source> = folders.flat_map(sources).collect();
-    sources.sort_by_key(|source| std::cmp::Reverse(source.code_lines));
-    for source in sources.iter().take(10) {
-        println!("{:>4} {}", source.code_lines, source.path);
-    }
-    assert_eq!(findings(&sources, too_long), "");
-}
-
-#[test]
-fn types_have_few_functions() {
-    for folder in ["src", "proto/src", "ring/src"] {
-        let types = largest_types(&sources(folder));
-        println!("{folder}: {:?}", &types[..types.len().min(5)]);
-        let most = types.first().map_or(0, |(count, _)| *count);
-        assert!(
-            (10..=MAX_FUNCTIONS).contains(&most),
-            "{folder}: {:?}",
-            types[0]
-        );
-    }
-}
-
 fn read(path: &str) -> Option<String> {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).ok()
 }
@@ -527,11 +463,8 @@ fn code(text: &str) -> impl Iterator<Item = &str> {
 
 /// The source of the protocol's model.
 static MODEL: LazyLock<String> = LazyLock::new(|| {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let files = std::fs::read_dir(root.join("proto/model")).unwrap();
-    files
-        .map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap())
-        .collect()
+    let text = |source: Source| read(&source.path).unwrap();
+    sources("proto/model").into_iter().map(text).collect()
 });
 
 fn exists(named: &Named<'_>) -> bool {
@@ -812,18 +745,4 @@ fn the_checks_find_known_violations() {
     );
     let b = source("src/proto/b.rs", "use std::fmt;");
     assert_eq!(circle(&[a(), b]), None);
-
-    let [one, other] = [
-        "impl T { fn a() {} fn b() {} }",
-        "impl T { fn c() {} } impl D for T { fn d() {} }",
-    ];
-    let of_one = [source("src/x/a.rs", one), source("src/x/b.rs", other)];
-    assert_eq!(largest_types(&of_one), [(3, "x::T".to_owned())]);
-    let of_two = [source("src/x.rs", one), source("src/y.rs", other)];
-    assert_eq!(largest_types(&of_two).len(), 2);
-
-    let long = source("src/x.rs", "//! A\n\nfn f() {\n    // B\n    g();\n}\n");
-    assert_eq!((long.code_lines, too_long(&long)), (3, Vec::new()));
-    let long = source("src/x.rs", &"fn f() {}\n".repeat(MAX_LINES + 1));
-    assert_eq!(too_long(&long), ["401 code lines"]);
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
 
-use crate::membership::view::View;
+use crate::membership::configuration::view::View;
 use crate::quorum::Placement;
 use crate::time::Instant;
 
@@ -169,7 +169,7 @@ mod tests {
 
     use super::*;
     use crate::lease::Key;
-    use crate::membership::topology::Topology;
+    use crate::membership::configuration::topology::Topology;
 
     const T0: Instant = Instant::from_nanos(1_000_000_000_000);
 

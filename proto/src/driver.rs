@@ -274,7 +274,7 @@ mod tests {
     use super::*;
     use crate::lease::Token;
     use crate::lease_record::samples::{SECOND, T0, asked, held, key, terms};
-    use crate::membership::view::View;
+    use crate::membership::configuration::view::View;
     use crate::node::message::CurrentHolder;
     use crate::operation::acquire::Attempt;
     use crate::operation::extend::Extend;

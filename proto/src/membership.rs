@@ -1,33 +1,18 @@
 //! Cluster membership: views, Paxos on the next view, membership changes, and bootstrap.
 
-mod abort;
-pub mod address_check;
-pub mod bootstrap;
-pub mod change_order;
-pub mod cluster_name;
-pub mod data_loss;
-pub mod decision;
-pub mod foreign_views;
-pub mod former_primary;
-pub mod identity;
-pub mod labels;
-pub mod loss_waits;
-pub mod member_check;
-pub mod missed_change;
+pub(crate) mod change;
+pub(crate) mod configuration;
+pub(crate) mod planned_restart;
+pub(crate) mod servers;
 
-mod observation;
-mod obstacle;
-pub mod paxos;
-pub mod placeholder;
-pub mod quarantine_record;
-pub mod raise;
 pub mod recovery;
-mod requests;
-pub mod seal;
-pub mod seal_gate;
-pub mod settling;
-pub mod shortfall;
-pub mod topology;
-pub mod topology_diff;
-pub mod transition;
-pub mod view;
+
+pub use change::{change_order, paxos, raise, transition};
+pub use configuration::{
+    cluster_name, data_loss, labels, shortfall, topology, topology_diff, view,
+};
+pub use planned_restart::{seal, seal_gate, settling};
+pub use recovery::{
+    bootstrap, decision, foreign_views, loss_waits, missed_change, quarantine_record,
+};
+pub use servers::{address_check, former_primary, identity, member_check, placeholder};

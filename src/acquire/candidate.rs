@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::acquire::Acquire;
 use crate::acquire::call::AcquireCall;
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::readers::JOIN_WINDOW_DIVISOR;
+use crate::lease::reuse::readers::JOIN_WINDOW_DIVISOR;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Mode, RecallId, Token, Ttl, with_note};
 use crate::proto::lease_record::reserve::Reserve;

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::local_queue::Expires;
 use crate::lease::local_queue::QueueHistory;
-use crate::lease::readers::{ReadTerms, SharedKey};
+use crate::lease::reuse::readers::{ReadTerms, SharedKey};
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 use crate::proto::lease_record::state::LeaseState;

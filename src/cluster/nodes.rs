@@ -1,9 +1,7 @@
 //! The nodes of one view, and the router's knowledge of their state.
 
-mod probes;
-
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -11,11 +9,11 @@ use ringlock_ring::NodeIndex;
 use tokio::sync::Notify;
 
 use crate::clock;
-use crate::cluster::refresh::RefreshSignal;
-use crate::cluster::reply_time::ReplyTime;
+use crate::cluster::background::refresh::RefreshSignal;
+use crate::cluster::control::reply_time::ReplyTime;
 use crate::error::{Cause, Error, KeptOut, NodeCause};
-use crate::node::{Node, ReplyTimeout, ReplyTo};
-use crate::proto::confirmation::Confirmations;
+use crate::node::{Node, ReplyTimeout, ReplyTo, Sink};
+use crate::proto::confirmation::{Confirmations, Probe};
 use crate::proto::lease::{EPOCH_RENEWAL_THRESHOLD, Key, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
 use crate::proto::membership::member_check::ExpectedMember;
@@ -60,7 +58,9 @@ pub(crate) struct ViewNodes {
     /// When the router switched to this view.
     pub(crate) created_at: Instant,
     pub(crate) confirmations: Confirmations,
-    probes: Vec<probes::LatestProbe>,
+    /// Concurrent operations share one STATUS probe per node (G3). Otherwise a backlog would
+    /// multiply its own load.
+    probes: Vec<LatestProbe>,
     pub(crate) returning: Mutex<Vec<Returning>>,
     /// Why a vote cannot readmit nodes, as of the last refresh.
     outlook: Mutex<Option<Outlook>>,
@@ -424,6 +424,35 @@ impl ViewNodes {
             causes: self.causes(refusals),
         }
     }
+
+    /// Probes `node`, or joins a probe in flight. The answer is recorded before `reply` gets it. The
+    /// operation must not record it again, because the node may have replied before it started.
+    pub(crate) fn probe(
+        self: &Arc<Self>,
+        node: NodeIndex,
+        probe: Probe,
+        timeout: ReplyTimeout,
+        reply: ReplyTo,
+    ) {
+        let mut latest = self.probes[node.get()].lock();
+        if let Some(shared) = latest.upgrade()
+            && shared.probe.can_replace(probe, self.view.view_lease())
+            && let Some(waiters) = &mut *shared.waiters.lock()
+        {
+            return waiters.push(reply);
+        }
+        let shared = Arc::new(SharedProbe {
+            view_nodes: Arc::clone(self),
+            node,
+            probe,
+            waiters: Mutex::new(Some(vec![reply])),
+        });
+        *latest = Arc::downgrade(&shared);
+        drop(latest);
+        let reply = ReplyTo::new(shared, 0).with(timeout);
+        self.handle(node)
+            .ask(Request::Status, probe.deadline, reply);
+    }
 }
 
 /// A member that waits for its readmission.
@@ -478,4 +507,28 @@ impl fmt::Debug for ViewNodes {
 /// [`Duration`].
 fn half(ttl: Ttl) -> Duration {
     Duration::from_micros(500 * u64::from(ttl.as_millis()))
+}
+
+/// The latest probe of one node.
+type LatestProbe = Mutex<Weak<SharedProbe>>;
+
+struct SharedProbe {
+    view_nodes: Arc<ViewNodes>,
+    node: NodeIndex,
+    probe: Probe,
+    /// The operations that wait for the reply, or `None` once it has arrived.
+    waiters: Mutex<Option<Vec<ReplyTo>>>,
+}
+
+impl Sink for SharedProbe {
+    fn accept(self: Arc<Self>, _: u32, answer: Answer) {
+        let sent_at = self.probe.sent_at;
+        let took = clock::now().saturating_since(sent_at);
+        self.view_nodes
+            .on_reply(self.node, &answer, sent_at, Some(took));
+        let waiters = self.waiters.lock().take();
+        for waiter in waiters.into_iter().flatten() {
+            waiter.send(answer.clone());
+        }
+    }
 }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 
-use crate::cluster::alias::AliasedNode;
+use crate::cluster::control::reply_time::ReplyTime;
+use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::NodeHandle;
-use crate::cluster::reply_time::ReplyTime;
-use crate::cluster::snapshot::ClusterSnapshot;
+use crate::cluster::recovery::alias::AliasedNode;
 use crate::config::{Config, ConfigError, NodeConfig, OnDataLoss, expand_variables};
 use crate::node::{MemoryNode, Node};
 use crate::proto::membership::cluster_name::encode_key_prefix;

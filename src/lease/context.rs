@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use crate::lease::outstanding::OutstandingOperations;
-use crate::lease::renewal_queue::RenewalQueue;
-use crate::lease::rollbacks::PendingRollbacks;
+use crate::lease::closing::outstanding::OutstandingOperations;
+use crate::lease::lifecycle::renewal_queue::RenewalQueue;
+use crate::lease::lifecycle::rollbacks::PendingRollbacks;
 use crate::lease::scheduler::Scheduler;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::runtime::random::TokenBits;

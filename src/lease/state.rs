@@ -11,11 +11,11 @@ use tokio::sync::Notify;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
+use crate::lease::closing::outstanding::Outstanding;
 use crate::lease::context::LeaseContext;
 use crate::lease::local_queue::ticket::{HeldTurn, Ticket};
-use crate::lease::outstanding::Outstanding;
-use crate::lease::retained::{FENCE_BLOCK_SIZE, Retained};
-use crate::lease::sharing::Sharing;
+use crate::lease::reuse::retained::{FENCE_BLOCK_SIZE, Retained};
+use crate::lease::reuse::sharing::Sharing;
 use crate::proto::lease::{Key, Mode, Token, Ttl};
 use crate::proto::lease_record::state::{LeaseState, Terms};
 use crate::proto::operation::acquire::{AcquireParams, Denied, Grant};

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, evictions, plan};
 use crate::clock;
-use crate::cluster::bootstrap::{self, BootstrapCaller, Outcome};
-use crate::cluster::fan_out::send_all;
+use crate::cluster::control::fan_out::send_all;
+use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::NodeHandle;
-use crate::cluster::progress::Listener;
+use crate::cluster::recovery::bootstrap::{self, BootstrapCaller, Outcome};
+use crate::cluster::recovery::surveyor::Surveyor;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::snapshot::ClusterSnapshot;
-use crate::cluster::surveyor::Surveyor;
+use crate::cluster::startup::progress::Listener;
 use crate::config::{ConfigError, check_duration_range};
 use crate::error::Error;
 use crate::proto::membership::bootstrap::Goal;

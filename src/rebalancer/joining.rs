@@ -1,8 +1,8 @@
 //! Checking that the servers which join a cluster are the planned ones (C11), and free to join (P10).
 
+use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::snapshot::ClusterSnapshot;
 use crate::proto::membership::topology::{Node, Topology};
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::{Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
-use crate::cluster::driver;
+use crate::cluster::control::driver;
+use crate::cluster::control::proposer::{self, Vote};
 use crate::cluster::nodes::ViewNodes;
-use crate::cluster::proposer::{self, Vote};
 use crate::proto::lease::Fence;
 use crate::proto::membership::raise::{RaiseLimit, target_epoch};
 use crate::proto::membership::transition::Goal;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 
+use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::snapshot::ClusterSnapshot;
 use crate::proto::membership::identity::may_move_to;
 use crate::proto::membership::topology::{Node, Topology};
 use crate::proto::membership::transition::Obstacle;

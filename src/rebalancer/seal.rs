@@ -12,9 +12,9 @@ use ringlock_ring::NodeIndex;
 
 use super::{Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
-use crate::cluster::fan_out::send_all;
+use crate::cluster::control::fan_out::send_all;
+use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
-use crate::cluster::snapshot::ClusterSnapshot;
 use crate::error::{Cause, Error, NodeCause};
 use crate::proto::backoff::Backoff;
 use crate::proto::membership::identity::names_redis_cluster;

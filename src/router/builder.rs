@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use crate::cluster::connect::ConnectOptions;
-use crate::cluster::progress::{ConnectProgress, Listener};
 use crate::cluster::registry::NodeRegistry;
+use crate::cluster::startup::connect::ConnectOptions;
+use crate::cluster::startup::progress::{ConnectProgress, Listener};
 use crate::config::{
     Config, ConfigError, Init, NodeConfig, OnDataLoss, RouterConfig, first_duplicate,
 };

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use crate::acquire::clean_label;
 use crate::clock;
-use crate::cluster::connect::ConnectOptions;
+use crate::cluster::background::reconciler;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::{config_check, connect, reconciler};
+use crate::cluster::startup::connect::ConnectOptions;
+use crate::cluster::startup::{config_check, connect};
 use crate::config::retain::RetainRules;
 use crate::config::{Config, ConfigError};
 use crate::error::Error;

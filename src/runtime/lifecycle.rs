@@ -53,7 +53,7 @@ impl Lifecycle {
 
     fn check_below(&self, state: u8) -> Result<(), Error> {
         self.check_origin()?;
-        // Sequentially consistent, like `shut`: see `lease/active_calls.rs`.
+        // Sequentially consistent, like `shut`: see `lease/closing/active_calls.rs`.
         if self.state.load(Ordering::SeqCst) >= state {
             return Err(Error::Closed);
         }

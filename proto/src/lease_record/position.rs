@@ -8,8 +8,8 @@ use std::sync::Arc;
 use ringlock_ring::NodeIndex;
 
 use crate::lease::Key;
-use crate::membership::seal::same_lineage;
-use crate::membership::view::View;
+use crate::membership::configuration::view::View;
+use crate::membership::planned_restart::seal::same_lineage;
 use crate::operation::known::Known;
 use crate::quorum::{Placement, VoterSet};
 
@@ -130,7 +130,7 @@ fn count(groups: impl Iterator<Item = VoterSet>) -> u8 {
 mod tests {
     use super::*;
     use crate::lease_record::samples::*;
-    use crate::membership::view::View;
+    use crate::membership::configuration::view::View;
 
     /// Returns the position of a lease on `key` whose entry these nodes hold.
     fn held(view: &Arc<View>, key: &Key, by: &[&str]) -> Position<Arc<View>> {

@@ -333,7 +333,7 @@ mod tests {
 
     use super::*;
     use crate::lease_record::samples::*;
-    use crate::membership::view::View;
+    use crate::membership::configuration::view::View;
     use crate::time;
 
     const T0: Instant = Instant::from_nanos(1_000_000_000_000);

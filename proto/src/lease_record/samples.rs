@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::lease::{Fence, FenceBlock, Key, Ttl};
 use crate::lease_record::state::{LeaseState, Terms};
-use crate::membership::topology::Topology;
-use crate::membership::view::{Nonces, View};
+use crate::membership::configuration::topology::Topology;
+use crate::membership::configuration::view::{Nonces, View};
 use crate::operation::acquire::Grant;
 use crate::operation::known::Known;
 use crate::time::Instant;

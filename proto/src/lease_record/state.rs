@@ -483,7 +483,7 @@ mod tests {
 
     use super::*;
     use crate::lease_record::samples::*;
-    use crate::membership::view::View;
+    use crate::membership::configuration::view::View;
 
     fn granted(keep_alive: Option<KeepAlive>) -> LeaseState<Arc<View>> {
         held(Terms {

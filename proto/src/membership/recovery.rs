@@ -1,16 +1,23 @@
-//! Decides when a cluster needs a [bootstrap](crate::membership::bootstrap), and at which epoch it
+//! Decides when a cluster needs a [bootstrap](crate::membership::recovery::bootstrap), and at which epoch it
 //! may start.
 //!
 //! Readmitting members through Paxos requires a majority that kept its data. Protected resources
 //! remember earlier fences, so a bootstrapped view needs an epoch above every known one, and at
 //! least the [time-derived epoch](epoch_from_time) (T4).
 
+pub mod bootstrap;
+pub mod decision;
+pub mod foreign_views;
+pub mod loss_waits;
+pub mod missed_change;
+pub mod quarantine_record;
+
 use std::fmt;
 use std::time::Duration;
 
 use crate::lease::EPOCH_LIMIT;
-use crate::membership::placeholder::{excluded_at, replaces};
-use crate::membership::view::View;
+use crate::membership::configuration::view::View;
+use crate::membership::servers::placeholder::{excluded_at, replaces};
 use crate::node::message::{NodeState, NodeStatus, Nonce};
 use crate::quorum::majority;
 
@@ -136,8 +143,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::membership::topology::Topology;
-    use crate::membership::view::Nonces;
+    use crate::membership::configuration::topology::Topology;
+    use crate::membership::configuration::view::Nonces;
     use crate::node::message::ViewId;
 
     const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -174,7 +181,7 @@ mod tests {
     /// - `f`, `l`: serves a later view, or an earlier one, under another nonce
     /// - `-`: does not reply
     fn seen(view: &View, requests: &str) -> BTreeMap<String, NodeStatus> {
-        let one = |(node, request): (&crate::membership::topology::Node, char)| {
+        let one = |(node, request): (&crate::membership::configuration::topology::Node, char)| {
             let listed = format!("nonce of {}", node.name);
             let status = match request {
                 's' => status(Some(&listed), Some(7)),

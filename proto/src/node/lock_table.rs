@@ -29,18 +29,17 @@
 mod entry;
 mod member;
 mod permits;
-mod swap;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use self::member::Member;
 use crate::lease::{Key, Permit, Token, Ttl};
-use crate::membership::seal::seal_ballot;
+use crate::membership::planned_restart::seal::seal_ballot;
 use crate::node::lock_table::entry::{Entry, ExtendResult, Hold};
 use crate::node::message::{
     Accepted, Ballot, FenceCounterId, IfMissing, Incarnation, NodeState, NodeStatus, Nonce,
-    PriorState, Reply, Request, ViewId,
+    PriorState, Reply, Request, Swap, ViewId,
 };
 use crate::time::Instant;
 
@@ -504,6 +503,33 @@ impl LockTable {
         }
         let entry = Entry::new(token, now + ttl.get());
         self.entries.insert(key.clone(), entry);
+    }
+
+    /// Executes SWAP. Unlike ACQUIRE, it advances the counter only on success, because swaps do not
+    /// share one increment per batch.
+    fn swap(&mut self, now: Instant, swap: &Swap) -> Reply {
+        if swap.is_restore() {
+            self.replace_token(now, swap)
+        } else {
+            self.if_serving(swap.view, |table| table.replace_token(now, swap))
+        }
+    }
+
+    fn replace_token(&mut self, now: Instant, swap: &Swap) -> Reply {
+        match (self.entry(now, &swap.key), swap.if_missing) {
+            (Some(entry), _) if !entry.is_held_by(&swap.from) => {
+                return Reply::Lost(Some(entry.current_holder(now)));
+            }
+            (Some(Entry::Exclusive(hold)), _) => hold.token = swap.token.clone(),
+            (_, IfMissing::Report) => return Reply::Lost(None),
+            (_, IfMissing::Recreate) => self.insert(now, &swap.key, &swap.token, swap.ttl),
+        }
+        let counter = if swap.is_restore() {
+            0
+        } else {
+            self.advance_counter(swap.slot, swap.floor, swap.count)
+        };
+        Reply::Granted { counter }
     }
 }
 

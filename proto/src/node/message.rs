@@ -4,8 +4,6 @@
 //! [`LockTable::apply`](crate::node::lock_table::LockTable::apply).
 
 mod error;
-mod permits;
-mod swap;
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,11 +12,10 @@ use std::time::Duration;
 
 use serde::{Serialize, Serializer};
 
-pub use self::error::{NodeError, NodeErrorKind};
-pub use self::permits::{AcquireAny, InUse};
-pub use self::swap::Swap;
 use crate::hex;
-use crate::lease::{Holder, Key, Token, Ttl};
+use crate::lease::{Holder, Key, Permit, Token, Ttl};
+
+pub use self::error::{NodeError, NodeErrorKind};
 
 /// Identifies a view by its epoch and the digest of its canonical document.
 ///
@@ -276,7 +273,7 @@ pub enum Request {
     },
     /// Stop serving before a planned restart, and store a nonce that embeds the previous one. The
     /// node must serve `view` under the nonce `expected` in its current incarnation. If `nonce`
-    /// [has a ballot](crate::membership::seal::seal_ballot), that must be the last ballot promised.
+    /// [has a ballot](crate::membership::planned_restart::seal::seal_ballot), that must be the last ballot promised.
     Seal {
         /// The view that must be served.
         view: ViewId,
@@ -494,6 +491,95 @@ impl NodeStatus {
 
 /// A node's reply, or the error that prevented one.
 pub type Answer = Result<Reply, NodeError>;
+
+/// The input of [`Request::Swap`](crate::node::message::Request::Swap).
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Swap {
+    /// The view by which the client chose this node.
+    pub view: ViewId,
+    /// The locked key.
+    pub key: Key,
+    /// The previous holder's token.
+    pub from: Token,
+    /// The new holder's token.
+    pub token: Token,
+    /// The TTL of an entry that the request creates. An existing entry keeps its expiry.
+    pub ttl: Ttl,
+    /// The key's fence counter.
+    pub slot: FenceCounterId,
+    /// The minimum counter value to return.
+    pub floor: u64,
+    /// The amount to add to the counter, as in ACQUIRE.
+    pub count: u16,
+    /// The behavior if the entry is missing.
+    pub if_missing: IfMissing,
+}
+
+impl Swap {
+    /// Returns true if the request undoes an adoption (H5): it reserves no fence and creates no
+    /// entry. A node executes it in any view.
+    pub fn is_restore(&self) -> bool {
+        self.count == 0 && self.if_missing == IfMissing::Report
+    }
+}
+
+/// The input of [`Request::AcquireAny`](crate::node::message::Request::AcquireAny).
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct AcquireAny {
+    /// The view by which the client chose this node.
+    pub view: ViewId,
+    /// The permit to take, or [`Permit::Any`].
+    pub key: Key,
+    /// How many permits the semaphore has under this view; at most
+    /// [`MAX_PERMITS`](crate::lease::MAX_PERMITS).
+    pub limit: u16,
+    /// The permit at which the search starts, wrapping around at `limit`. If the key names a
+    /// specific permit, this is its number.
+    pub first: u16,
+    /// How many permits to take: all or none.
+    pub weight: u16,
+    /// The holder's token.
+    pub token: Token,
+    /// The TTL of the entries.
+    pub ttl: Ttl,
+    /// The semaphore's fence counter.
+    pub slot: FenceCounterId,
+    /// The minimum counter value to return.
+    pub floor: u64,
+}
+
+impl AcquireAny {
+    /// Returns all permit numbers in search order.
+    pub fn circle(&self) -> impl Iterator<Item = u16> + use<> {
+        let (first, limit) = (u32::from(self.first), u32::from(self.limit));
+        (first..first + limit).map(move |number| (number % limit) as u16)
+    }
+
+    /// Returns the number of candidate permits, starting at [`first`](Self::first).
+    pub fn tries(&self) -> u16 {
+        match self.key.as_permit() {
+            Some(Permit::Number(only)) => u16::from(only < self.limit),
+            _ => self.limit,
+        }
+    }
+
+    /// Returns true if the permit of this number may be taken.
+    pub fn may_take(&self, number: u16) -> bool {
+        match self.key.as_permit() {
+            Some(Permit::Number(only)) => number == only,
+            _ => true,
+        }
+    }
+}
+
+/// The state of a semaphore that could not grant the requested permits.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct InUse {
+    /// The numbers of the permits that nobody holds, ascending.
+    pub free: Vec<u16>,
+    /// One of the other holders, and the time until the earliest of their entries expires.
+    pub rival: CurrentHolder,
+}
 
 #[cfg(test)]
 mod tests {

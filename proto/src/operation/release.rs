@@ -8,7 +8,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::backoff::Backoff;
 use crate::lease::{Key, Token};
-use crate::membership::view::View;
+use crate::membership::configuration::view::View;
 use crate::node::message::{Answer, NodeErrorKind, Reply, Request};
 use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, VoterSet};

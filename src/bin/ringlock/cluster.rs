@@ -1,17 +1,13 @@
 //! Inspection of a cluster's servers: the configured ones, and any others in the current view.
 
-mod access;
 pub(crate) mod addresses;
 pub(crate) mod adoption;
 mod advice;
-mod clock_epoch;
 mod conflict;
 mod decision;
 pub(crate) mod key_prefix;
 pub(crate) mod monitor;
-mod names;
 mod state;
-mod waits;
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -144,7 +140,7 @@ impl Cluster {
         for others in &self.others {
             let view = newest(&server_reports).or_else(|| stored.clone());
             if let Some(known) = view.clone().or_else(|| newest_stored(&server_reports)) {
-                names::adopt_cluster_names(&known, &mut server_reports);
+                decision::adopt_cluster_names(&known, &mut server_reports);
             }
             let missing = self.missing(view.as_ref(), &server_reports)?;
             if missing.is_empty() {

@@ -10,11 +10,9 @@ pub(crate) mod exchange;
 pub(crate) mod former_primaries;
 pub(crate) mod handshake;
 pub(crate) mod locators;
-mod lock_rights;
 mod login;
 pub(crate) mod sentinel;
 pub(crate) mod server_info;
-pub(crate) mod state_age;
 pub(crate) mod stream;
 #[cfg(feature = "tls-no-provider")]
 mod system_roots;

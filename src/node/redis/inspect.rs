@@ -7,13 +7,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
 use crate::clock::{self, StallAwareTimeout};
+use crate::config::node_url::Endpoint;
 use crate::node::redis::codec::decode;
 use crate::node::redis::codec::key_replies::lease_remaining;
 use crate::node::redis::codec::scripts::Script;
+use crate::node::redis::connection::address::ConnectTarget;
 use crate::node::redis::connection::clock_monitor;
+use crate::node::redis::connection::data_age::StoredTime;
 use crate::node::redis::connection::exchange::Exchange;
-use crate::node::redis::connection::state_age::StoredTime;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
@@ -24,14 +28,12 @@ use crate::proto::node::message::{
     FenceCounterId, NodeError, NodeErrorKind, NodeStatus, Reply, ViewId,
 };
 
-mod direct;
 mod facts;
 
 mod pulse;
 mod readers;
 mod scan;
 mod server;
-mod slots;
 
 pub use self::facts::Facts;
 pub use self::pulse::{Cursor, Pulse};
@@ -433,6 +435,76 @@ impl Inspector<'_> {
         let answer = answer.unwrap_or_else(|| Err(self.server.timeout_error()))?;
         self.exchange = Some(exchange);
         Ok(answer)
+    }
+
+    /// Returns the server's `host:port` if it was discovered through Sentinel or Redis Cluster.
+    pub fn place(&self) -> Option<String> {
+        let exchange = self.exchange.as_ref()?;
+        let server = exchange.server.as_ref()?;
+        exchange.is_located().then(|| server.to_string())
+    }
+
+    /// Returns the `host:port` of the primary of each of `nodes`, which must be hash tags in this
+    /// server's Redis Cluster.
+    ///
+    /// # Errors
+    /// As [`facts`](Self::facts).
+    ///
+    /// # Cancel safety
+    /// A dropped call changes nothing on the server.
+    pub async fn primaries(&mut self, nodes: &[Server]) -> Result<Vec<String>, NodeError> {
+        let own = self.place().unwrap_or_default();
+        let names: Vec<Vec<u8>> = nodes.iter().map(|node| node.state("id")).collect();
+        let found = self.with(async |exchange| exchange.locate(&names).await);
+        let place =
+            |moved: Option<Endpoint>| moved.map_or_else(|| own.clone(), |at| at.to_string());
+        Ok(found.await?.into_iter().map(place).collect())
+    }
+
+    /// Sends `count` commands that are encoded as RESP, and returns their encoded replies.
+    #[doc(hidden)]
+    pub async fn send_encoded(
+        &mut self,
+        commands: &[u8],
+        count: usize,
+    ) -> Result<Vec<u8>, NodeError> {
+        self.ask(|out| out.extend_from_slice(commands), count).await
+    }
+
+    /// Returns a URL, with the password, by which a plain client reaches this connection's server.
+    /// A node in a Redis Cluster has none.
+    #[doc(hidden)]
+    pub fn direct_url(&self) -> Option<String> {
+        let exchange = self.exchange.as_ref()?;
+        let address = &self.server.address;
+        let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+        let user = encoded(address.username.as_deref().unwrap_or("default"));
+        let password = match &address.password {
+            Some(password) => Some(encoded(&password.logins(None).ok()?.first()?.password)),
+            None => None,
+        };
+        let database = address.database;
+        let is_tls = match &address.target {
+            ConnectTarget::Slot(_) => return None,
+            ConnectTarget::Unix(path) => {
+                let login = password.map(|password| format!("&user={user}&pass={password}"));
+                return Some(format!(
+                    "unix://{}?db={database}{}",
+                    path.display(),
+                    login.unwrap_or_default()
+                ));
+            }
+            ConnectTarget::Tcp { .. } => false,
+            ConnectTarget::Tls { .. } => true,
+            ConnectTarget::Service(service) => service.is_tls,
+        };
+        let scheme = if is_tls { "rediss" } else { "redis" };
+        let login = password.map(|password| format!("{user}:{password}@"));
+        let server = exchange.server.as_ref()?;
+        Some(format!(
+            "{scheme}://{}{server}/{database}",
+            login.unwrap_or_default()
+        ))
     }
 }
 

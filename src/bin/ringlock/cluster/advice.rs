@@ -1,18 +1,21 @@
 //! Ready-to-run commands that repair a cluster.
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::decision::{Decision, Refusal};
 use ringlock::proto::membership::identity::{follows_failovers, identifies};
 use ringlock::proto::membership::missed_change::may_have_joined;
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
+use ringlock::proto::membership::raise::ahead_of_clock_until;
 use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::view::View;
-use ringlock::{Config, Error, Init};
+use ringlock::{Config, Error, Init, NodeErrorKind};
 use serde::Serialize;
 
-use super::{ClusterSnapshot, Inspection, SPLIT_ADVICE, State, conflict};
+use crate::cluster::{ClusterSnapshot, Inspection, SPLIT_ADVICE, State, conflict};
 use crate::init_policy;
-use crate::output::printable;
+use crate::output::{Exit, Failure, printable};
 
 const ABORT: &str = "ringlock abort";
 const READMIT: &str = "ringlock readmit --wait";
@@ -252,6 +255,54 @@ impl ClusterSnapshot<'_> {
             let effect = "finishes the change; `ringlock abort` rolls it back";
             advice.run("ringlock resume", effect);
         }
+    }
+
+    /// Fails if no server could be queried.
+    pub(crate) fn check_any(&self) -> Result<(), Failure> {
+        if self
+            .server_reports
+            .iter()
+            .any(|server_report| server_report.seen.is_ok())
+        {
+            return Ok(());
+        }
+        let errors = self.server_reports.iter().filter_map(|server_report| {
+            let error = server_report.seen.as_ref().err()?;
+            Some(format!("node {}: {error}", server_report.name))
+        });
+        let message = errors.collect::<Vec<_>>().join("; ");
+        Err(Failure::new(Exit::Failed, message).next("check each node with `ringlock doctor`"))
+    }
+
+    /// Fails if no view is known and a server denies the user access to its status.
+    pub(crate) fn check_allowed(&self) -> Result<(), Failure> {
+        let mut errors = self.server_reports.iter().filter_map(|report| {
+            let error = report.error()?;
+            (error.kind() == NodeErrorKind::Denied).then_some((&report.name, error))
+        });
+        match errors.next() {
+            Some((name, error)) if self.view.is_none() => {
+                let message =
+                    format!("cannot determine whether node {name} serves a view: {error}");
+                Err(Failure::new(Exit::Failed, message)
+                    .next("check each node with `ringlock doctor`"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the time, in RFC 3339, at which the time-derived epoch passes the newest view's
+    /// epoch. Returns `None` if there is no view, or if that time has passed on this machine's
+    /// clock and on every server's.
+    pub(crate) fn epoch_ahead_until(&self) -> Option<String> {
+        let epoch = self.view.as_ref()?.id().epoch;
+        let reports = self.server_reports.iter();
+        let seen = reports.filter_map(|report| report.seen.as_ref().ok());
+        let slowest_us = seen.fold(0, |slowest, seen| seen.facts.clock_ahead_us().min(slowest));
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
+        let now = now.saturating_sub(Duration::from_micros(slowest_us.unsigned_abs()));
+        let until = ahead_of_clock_until(epoch, now)?;
+        Some(humantime::format_rfc3339_seconds(UNIX_EPOCH + until).to_string())
     }
 }
 

@@ -1,5 +1,7 @@
 //! Encodes requests as RESP commands.
 
+use smallvec::SmallVec;
+
 use crate::node::redis::codec::capabilities::{DeleteIf, Dialect};
 use crate::node::redis::codec::command_group::{CommandGroup, CounterIncrements, GroupKind};
 use crate::node::redis::codec::request::PendingRequest;
@@ -8,9 +10,13 @@ use crate::node::redis::codec::stamp;
 use crate::node::redis::resp::encoder::{
     array, bulk, bulk_number, bulk_with_prefix, command, number,
 };
-use crate::proto::lease::{Key, Token, Ttl};
-use crate::proto::node::message::{FenceCounterId, Request, ViewId};
+use crate::proto::lease::{Key, MAX_PERMITS, Token, Ttl};
+use crate::proto::membership::seal::seal_ballot;
+use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
 use crate::proto::node::verification::SHARED_TTL;
+
+/// The size of one key's packed terms.
+const TERMS_SIZE: usize = 13;
 
 impl Dialect {
     /// Appends the commands of `group`, and records how many replies to expect.
@@ -335,6 +341,181 @@ impl Dialect {
         };
         bulk_with_prefix(out, prefix, key.as_bytes());
     }
+
+    /// Encodes an ACQUIRE_ANY for each semaphore.
+    pub(super) fn permits(
+        &self,
+        view: ViewId,
+        requests: &[PendingRequest],
+        reply_mark: u32,
+        out: &mut Vec<u8>,
+    ) {
+        self.begin(
+            Script::AcquireAny,
+            2 + requests.len(),
+            2 + 8 * requests.len(),
+            out,
+        );
+        bulk(out, &self.id);
+        bulk(out, &self.counters);
+        let asked = || {
+            let requests = requests.iter().map(|pending| &pending.request);
+            requests.filter_map(|request| match request {
+                Request::AcquireAny(any) => Some(any),
+                _ => None,
+            })
+        };
+        for any in asked() {
+            bulk(out, &self.permits_of(&any.key));
+        }
+        bulk(out, view.to_string().as_bytes());
+        for any in asked() {
+            lease(out, &any.token, any.ttl, any.slot, any.floor);
+            for number in [any.limit, any.first, any.tries(), any.weight] {
+                bulk_number(out, number);
+            }
+        }
+        bulk_number(out, reply_mark);
+    }
+
+    pub(super) fn release_any(&self, key: &Key, token: &Token, reply_mark: u32, out: &mut Vec<u8>) {
+        let (permits, max) = (self.permits_of(key), MAX_PERMITS.to_string());
+        let arguments = [&*token.stored(), max.as_bytes()];
+        self.call(Script::ReleaseAny, &[&permits], &arguments, reply_mark, out);
+    }
+
+    /// Returns the key prefix of a semaphore's permits.
+    fn permits_of(&self, key: &Key) -> Vec<u8> {
+        [&*self.permits, &key.permit_prefix()].concat()
+    }
+
+    pub(super) fn quarantine(&self, request: &Request, reply_mark: u32, out: &mut Vec<u8>) {
+        let (expected, view, nonce, is_seal) = match request {
+            Request::Quarantine {
+                expected_nonce,
+                expected_view,
+                nonce,
+            }
+            | Request::QuarantineWithView {
+                expected_nonce,
+                expected_view,
+                nonce,
+                ..
+            } => (expected_nonce.as_ref(), *expected_view, nonce, false),
+            Request::Seal {
+                view,
+                expected,
+                nonce,
+            } => (Some(expected), Some(*view), nonce, true),
+            _ => return,
+        };
+        let view = view.map(|view| view.to_string()).unwrap_or_default();
+        let mut arguments = vec![
+            expected.map_or(&[][..], |expected| expected.as_bytes()),
+            view.as_bytes(),
+            nonce.as_bytes(),
+            stamp::text(&self.incarnation),
+            stamp::evicted(&self.incarnation),
+        ];
+        let ballot = seal_ballot(nonce).map(|ballot| ballot.to_string());
+        let ballot = ballot.unwrap_or_default();
+        arguments.extend(is_seal.then_some(ballot.as_bytes()));
+        let stored_epoch;
+        if let Request::QuarantineWithView {
+            epoch, document, ..
+        } = request
+        {
+            stored_epoch = epoch.to_string();
+            arguments.extend([stored_epoch.as_bytes(), document.as_bytes()]);
+        }
+        let keys: [&[u8]; 3] = [&self.id, &self.member, &self.counters];
+        self.call(Script::Quarantine, &keys, &arguments, reply_mark, out);
+    }
+
+    pub(super) fn extends(
+        &self,
+        view: ViewId,
+        requests: &[PendingRequest],
+        reply_mark: u32,
+        out: &mut Vec<u8>,
+    ) {
+        let mut slots = SmallVec::new();
+        let mut ttls = SmallVec::new();
+        let mut highest_floor = 0;
+        let mut terms = Vec::with_capacity(TERMS_SIZE * requests.len());
+        for pending in requests {
+            if let Request::Extend {
+                ttl,
+                slot,
+                floor,
+                if_missing,
+                ..
+            } = pending.request
+            {
+                highest_floor = highest_floor.max(floor);
+                terms.extend(number_in(&mut slots, slot).to_le_bytes());
+                terms.extend(number_in(&mut ttls, ttl).to_le_bytes());
+                terms.push((if_missing == IfMissing::Recreate).into());
+                // Counters are below 2^53, so a Lua number holds them exactly.
+                terms.extend((floor as f64).to_le_bytes());
+            }
+        }
+        let header = [
+            &(slots.len() as u16).to_le_bytes()[..],
+            &(highest_floor as f64).to_le_bytes(),
+        ];
+
+        let arguments = 3 + requests.len() + slots.len() + ttls.len();
+        self.begin(Script::Extend, 2 + requests.len(), arguments, out);
+        bulk(out, &self.id);
+        bulk(out, &self.counters);
+        self.keys(requests, out);
+        bulk(out, view.to_string().as_bytes());
+        bulk_with_prefix(out, &header.concat(), &terms);
+        for pending in requests {
+            if let Request::Extend { token, .. } = &pending.request {
+                stored(out, token);
+            }
+        }
+        slots
+            .into_iter()
+            .for_each(|slot| bulk_counter_id(out, slot));
+        ttls.into_iter()
+            .for_each(|ttl| bulk_number(out, ttl.kept_millis()));
+        bulk_number(out, reply_mark);
+    }
+
+    /// Appends a call of `acquire_shared.lua`. Consecutive requests with equal terms share their
+    /// arguments, and one increment of the fence counter.
+    pub(super) fn readers(
+        &self,
+        view: ViewId,
+        requests: &[PendingRequest],
+        reply_mark: u32,
+        out: &mut Vec<u8>,
+    ) {
+        let runs = || requests.chunk_by(|a, b| terms(a) == terms(b));
+        let arguments = 2 + 5 * runs().count() + requests.len();
+        self.begin(Script::AcquireShared, 2 + requests.len(), arguments, out);
+        bulk(out, &self.id);
+        bulk(out, &self.counters);
+        self.keys(requests, out);
+        bulk(out, view.to_string().as_bytes());
+        for run in runs() {
+            let Some((ttl, slot, floor, count)) = terms(&run[0]) else {
+                continue;
+            };
+            bulk_number(out, run.len());
+            bulk_number(out, ttl.kept_millis());
+            bulk_counter_id(out, slot);
+            bulk_number(out, floor);
+            bulk_number(out, run.len() * usize::from(count));
+            for token in run.iter().filter_map(|pending| pending.request.acquirer()) {
+                stored(out, token);
+            }
+        }
+        bulk_number(out, reply_mark);
+    }
 }
 
 pub(super) fn lease(out: &mut Vec<u8>, token: &Token, ttl: Ttl, slot: FenceCounterId, floor: u64) {
@@ -388,6 +569,30 @@ pub(crate) fn identity_sections(with_policy: bool) -> &'static [&'static [u8]] {
         &IDENTITY_SECTIONS
     } else {
         &IDENTITY_SECTIONS[..2]
+    }
+}
+
+/// Returns the position of `value` in `distinct`, counted from 1. Adds it if it is new.
+fn number_in<T: PartialEq>(distinct: &mut SmallVec<[T; 2]>, value: T) -> u16 {
+    let index = distinct.iter().position(|known| *known == value);
+    let index = index.unwrap_or_else(|| {
+        distinct.push(value);
+        distinct.len() - 1
+    });
+    index as u16 + 1
+}
+
+/// Returns the ttl, fence counter, floor and count of an acquire.
+fn terms(pending: &PendingRequest) -> Option<(Ttl, FenceCounterId, u64, u16)> {
+    match pending.request {
+        Request::Acquire {
+            ttl,
+            slot,
+            floor,
+            count,
+            ..
+        } => Some((ttl, slot, floor, count)),
+        _ => None,
     }
 }
 

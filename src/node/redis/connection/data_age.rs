@@ -1,4 +1,4 @@
-//! Determines for how long a server has provably lost no data.
+//! Determines for how long a server has provably lost no data, and how old its stored state is.
 //!
 //! INFO does not say when data was lost, but it counts the commands that can lose data. If none of
 //! them has run, the answer is the uptime. A server that hides these statistics, as managed ones
@@ -10,11 +10,13 @@ use memchr::memmem;
 
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::Attempt;
+use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::handshake::check_durable;
 use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::parser::{Replies, Value};
+use crate::node::redis::resp::error_reply::unexpected;
+use crate::node::redis::resp::parser::{Replies, Value, read_text};
 use crate::proto::node::message::NodeError;
 
 /// The uptime is a difference of whole seconds, so it may be this much too high.
@@ -123,6 +125,30 @@ impl Exchange<'_> {
         let counts = Replies::new(&answer).bulk();
         Ok(counts.is_some_and(|counts| never_replicated(identity, counts)))
     }
+
+    /// Returns how long ago a time of the node was whose state is the hash `member`. `None` if
+    /// that time is not stored.
+    pub(crate) async fn age_of(
+        &mut self,
+        member: &[u8],
+        time: StoredTime,
+    ) -> Result<Option<Duration>, NodeError> {
+        let field: &[u8] = match time {
+            StoredTime::Admission => b"admitted",
+            StoredTime::Quarantine => b"since",
+        };
+        let read = |out: &mut Vec<u8>| command(out, &[b"HGET", member, field]);
+        let answer = self.ask(read, 1).await?;
+        let then = match Replies::new(&answer).next() {
+            Some(Value::Nil) => return Ok(None),
+            Some(Value::Bulk(millis)) => read_text(millis).map(Duration::from_millis),
+            other => return Err(unexpected(other, "HGET")),
+        };
+        let answer = self.ask(|out| command(out, &[b"TIME"]), 1).await?;
+        let now = clock_monitor::time(&answer)?;
+        // A clock that was set back by an hour does not make the node new for an hour.
+        Ok(then.map(|then| now.abs_diff(then)))
+    }
 }
 
 /// Returns true if the server shows that it has kept all its keys and has not been a replica
@@ -147,6 +173,15 @@ fn has_run(counts: &[u8], name: &str) -> bool {
     let line = format!("cmdstat_{name}:calls=");
     let at = memmem::find(counts, line.as_bytes());
     at.is_some_and(|at| counts.get(at + line.len()) != Some(&b'0'))
+}
+
+/// A time that a node stores.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StoredTime {
+    /// The start of its service.
+    Admission,
+    /// The start of its quarantine or seal.
+    Quarantine,
 }
 
 #[cfg(test)]

@@ -1,0 +1,10 @@
+//! Moving from one view to the next, by a vote of the members.
+
+mod abort;
+pub mod change_order;
+mod observation;
+mod obstacle;
+pub mod paxos;
+pub mod raise;
+pub(crate) mod requests;
+pub mod transition;

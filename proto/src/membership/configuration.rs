@@ -1,0 +1,9 @@
+//! What a cluster stores about itself: its views, their topologies and their settings.
+
+pub mod cluster_name;
+pub mod data_loss;
+pub mod labels;
+pub mod shortfall;
+pub mod topology;
+pub mod topology_diff;
+pub mod view;

@@ -1,0 +1,80 @@
+//! The task that notices when a member's address leads to a new primary (C16).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use futures_util::future::join_all;
+use ringlock_ring::NodeIndex;
+
+use crate::clock;
+use crate::cluster::control::fan_out;
+use crate::cluster::membership::Membership;
+use crate::cluster::nodes::ViewNodes;
+use crate::proto::membership::address_check::{
+    AddressAction, AddressHistory, CONFIRMATIONS, check_interval,
+};
+use crate::proto::membership::former_primary;
+use crate::proto::node::message::{Reply, Request};
+use crate::runtime::random::fresh_nonce;
+use crate::telemetry::events;
+
+/// How many members are checked in each interval. With more members, a vote excludes an old primary.
+const CHECKS_PER_INTERVAL: usize = 2;
+
+/// Checks the members in rotation, until the router is dropped.
+pub(crate) async fn run(membership: Weak<Membership>) {
+    let current = || Some(membership.upgrade()?.current());
+    let mut histories = BTreeMap::new();
+    let (mut next, mut started) = (usize::from(rand::random::<u16>()), clock::now());
+    while let Some(interval) = current().map(|it| check_interval(&it.view)) {
+        clock::sleep_until(started + interval.mul_f64(rand::random_range(0.8..1.0))).await;
+        let Some(nodes) = current() else { return };
+        let count = nodes.view.len();
+        (next, started) = ((next + CHECKS_PER_INTERVAL) % count, clock::now());
+        let due = nodes
+            .view
+            .indices()
+            .filter(|it| (it.get() + next) % count < CHECKS_PER_INTERVAL);
+        let checks = due.map(|node| {
+            check(
+                &nodes,
+                node,
+                histories
+                    .remove(&nodes.handle(node).name)
+                    .unwrap_or_default(),
+            )
+        });
+        let checked = join_all(checks).await;
+        histories.extend(checked);
+    }
+}
+
+/// Checks one member. Returns its name and its updated history.
+async fn check(
+    nodes: &ViewNodes,
+    node: NodeIndex,
+    mut history: AddressHistory,
+) -> (Arc<str>, AddressHistory) {
+    let (view, handle) = (&nodes.view, nodes.handle(node));
+    let action = loop {
+        match history.record(view, handle.node.check_address().await) {
+            AddressAction::Confirm => {
+                clock::sleep_until(clock::now() + check_interval(view) / CONFIRMATIONS).await
+            }
+            action => break action,
+        }
+    };
+    if action == AddressAction::Leave
+        && let Ok(Reply::Status(old)) = fan_out::ask(&*handle.node, Request::Status).await
+        && old.served() == Some(view.id())
+        && let Some(stop) = former_primary::stop(&old, &fresh_nonce())
+    {
+        events::address_moved(&handle.name);
+        // The quarantine also makes the old primary's other clients leave. If it fails, they rely on
+        // their own checks.
+        let _ = fan_out::ask(&*handle.node, stop).await;
+        handle.node.reconnect_if_older(clock::now());
+        history = AddressHistory::default();
+    }
+    (Arc::clone(&handle.name), history)
+}

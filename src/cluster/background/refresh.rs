@@ -1,0 +1,101 @@
+//! Requests for a refresh of the cluster state, and waiting for its result.
+
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use tokio::sync::{Notify, watch};
+
+use crate::clock;
+use crate::error::Error;
+use crate::proto::time::Instant;
+
+/// The channel through which callers request a check from the
+/// [reconciler](crate::cluster::background::reconciler) and receive its result.
+#[derive(Debug)]
+pub(crate) struct RefreshSignal {
+    wanted: Notify,
+    begun: AtomicU64,
+    /// The highest epoch whose fence counters are known to be nearly exhausted.
+    exhausted: AtomicU32,
+    outcome: watch::Sender<RefreshOutcome>,
+}
+
+/// The result of a refresh.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RefreshOutcome {
+    number: u64,
+    /// Whether a lagging node adopted the view, and may now grant a request that it rejected.
+    pub(crate) made_progress: bool,
+    /// The error that keeps the router from following the cluster, if any.
+    pub(crate) error: Option<Error>,
+}
+
+impl Default for RefreshSignal {
+    fn default() -> Self {
+        Self {
+            wanted: Notify::new(),
+            begun: AtomicU64::new(0),
+            exhausted: AtomicU32::new(0),
+            outcome: watch::Sender::default(),
+        }
+    }
+}
+
+impl RefreshSignal {
+    /// Requests a refresh as soon as possible.
+    pub(crate) fn wake(&self) {
+        self.wanted.notify_one();
+    }
+
+    /// Records that the fence counters of `epoch` are nearly exhausted, and wakes the reconciler to
+    /// start the next epoch (B16).
+    pub(crate) fn mark_fences_exhausted(&self, epoch: u32) {
+        if self.exhausted.fetch_max(epoch, Ordering::Relaxed) < epoch {
+            self.wake();
+        }
+    }
+
+    /// Returns the highest epoch whose fence counters are nearly exhausted, or 0 if none.
+    pub(crate) fn exhausted_epoch(&self) -> u32 {
+        self.exhausted.load(Ordering::Relaxed)
+    }
+
+    /// Requests a refresh that starts after this call, and waits for it up to
+    /// `deadline`.
+    pub(crate) async fn poll(&self, deadline: Option<Instant>) -> Option<RefreshOutcome> {
+        let needed = self.begun.load(Ordering::Acquire) + 1;
+        let mut over = self.outcome.subscribe();
+        self.wake();
+        let done = over.wait_for(|refreshed| refreshed.number >= needed);
+        let refreshed = clock::within(deadline, done).await?.ok()?;
+        Some(refreshed.clone())
+    }
+
+    /// Waits for a refresh request. Returns false if none arrives by `due`.
+    pub(crate) async fn wanted(&self, due: Instant) -> bool {
+        let wanted = self.wanted.notified();
+        clock::within(Some(due), wanted).await.is_some()
+    }
+
+    /// Records the start of a refresh.
+    pub(crate) fn begin(&self) {
+        self.begun.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Closes the signal. Current and future waiters get [`Error::Closed`].
+    pub(crate) fn close(&self) {
+        self.outcome.send_replace(RefreshOutcome {
+            number: u64::MAX,
+            made_progress: false,
+            error: Some(Error::Closed),
+        });
+    }
+
+    /// Publishes the result of the current refresh, and wakes its waiters.
+    pub(crate) fn finish(&self, made_progress: bool, error: Option<Error>) {
+        self.outcome.send_replace(RefreshOutcome {
+            number: self.begun.load(Ordering::Acquire),
+            made_progress,
+            error,
+        });
+    }
+}

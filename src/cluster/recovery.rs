@@ -1,0 +1,6 @@
+//! Finding the members' servers, and bootstrapping a cluster that has lost its data.
+
+pub(crate) mod alias;
+pub(crate) mod bootstrap;
+pub(crate) mod failover;
+pub(crate) mod surveyor;

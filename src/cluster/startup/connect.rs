@@ -1,0 +1,133 @@
+//! Executes the recovery [decision](crate::proto::membership::decision) for a router that connects.
+//!
+//! Any number of routers may do this at the same time, and any of them may exit at any point.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::clock;
+use crate::cluster::control::driver;
+use crate::cluster::control::snapshot::ClusterSnapshot;
+use crate::cluster::recovery::bootstrap::{self, BootstrapCaller, Outcome, RETRY_DELAY};
+use crate::cluster::recovery::surveyor::Surveyor;
+use crate::cluster::registry::NodeRegistry;
+use crate::cluster::startup::config_check;
+use crate::cluster::startup::progress::Listener;
+use crate::cluster::startup::tolerance::{REPORT_INTERVAL, Tolerance};
+use crate::error::Error;
+use crate::proto::membership::decision::{
+    Blocker, Caller, Decision, Group, Knowledge, Refusal, Update,
+};
+use crate::proto::membership::view::View;
+
+/// How a connect waits.
+#[derive(Debug)]
+pub(crate) struct ConnectOptions {
+    /// How long to wait for nodes that do not answer.
+    pub(crate) timeout: Duration,
+    pub(crate) listener: Listener,
+}
+
+/// Finds the view that the cluster serves, or gives the cluster one. Returns it with the last poll of
+/// the seeds. `known` and `registry` take on the cluster's node names and key prefix.
+///
+/// Cancel safe: any process may continue at any point.
+pub(crate) async fn establish(
+    known: &mut Knowledge,
+    options: &ConnectOptions,
+    registry: &NodeRegistry,
+) -> Result<(Arc<View>, ClusterSnapshot), Error> {
+    let mut tolerance = Tolerance::new(options.timeout);
+    loop {
+        let mut surveyor = Surveyor::new(registry, None);
+        let attempt = Box::pin(attempt(&mut surveyor, known, &options.listener, registry));
+        match tolerance.left.spend(attempt).await {
+            Ok(Some(view)) => {
+                *known = known.with_view(None);
+                if let Err(refusal) = known.check_settings(&view) {
+                    return Err(explain(refusal, registry).await);
+                }
+                return Ok((view, surveyor.snapshot(Group::Seeds).clone()));
+            }
+            Ok(None) => tolerance = Tolerance::new(options.timeout),
+            Err(error) => tolerance.tolerate(error, &options.listener)?,
+        }
+        tolerance
+            .left
+            .spend(clock::sleep_until(clock::now() + RETRY_DELAY))
+            .await;
+    }
+}
+
+/// Decides once, and acts on the decision. Returns `None` if the cluster is changing.
+async fn attempt(
+    surveyor: &mut Surveyor<'_>,
+    known: &mut Knowledge,
+    listener: &Listener,
+    registry: &NodeRegistry,
+) -> Result<Option<Arc<View>>, Error> {
+    let start = loop {
+        match surveyor.decide(known, &Caller::Connecting).await? {
+            Decision::Learn(update) => {
+                match &update {
+                    Update::Names(names) => {
+                        registry.rename(names, surveyor.snapshot(Group::Seeds))?
+                    }
+                    Update::KeyPrefix(prefix) => registry.set_key_prefix(prefix)?,
+                    _ => {}
+                }
+                known.learn(&update, &mut surveyor.survey);
+            }
+            Decision::Join(view) => {
+                driver::catch_up(
+                    &view,
+                    &registry.members_to_ask(&view)?,
+                    surveyor.snapshot(Group::Members),
+                );
+                return Ok(Some(view));
+            }
+            Decision::Bootstrap(start) => break *start,
+            Decision::Wait(Blocker::Changed) => return Ok(None),
+            Decision::Wait(Blocker::Restamp(remaining)) => {
+                listener.report_remaining(remaining);
+                clock::sleep_until(clock::now() + REPORT_INTERVAL).await;
+                return Ok(None);
+            }
+            Decision::Refuse(refusal) => return Err(explain(refusal, registry).await),
+            obstacle => return Err(obstacle.into()),
+        }
+    };
+    let (servers, overridden) = (
+        surveyor.handles(&start),
+        known.latest.as_ref().filter(|_| start.overrides_view),
+    );
+    let caller = BootstrapCaller {
+        listener,
+        is_waiting: true,
+    };
+    match bootstrap::run(start, &servers, registry, caller, drop).await? {
+        Outcome::Started(view) => {
+            if let Some(stored) = overridden {
+                config_check::report_override(stored, &view);
+            }
+            Ok(Some(view.into()))
+        }
+        Outcome::Refused(cause) => Err(Error::InitRefused(cause)),
+        Outcome::Interrupted | Outcome::Unanswered(_) => Ok(None),
+    }
+}
+
+/// Returns the error for `refusal`. The remedy for a shortfall depends on which nodes are reachable.
+async fn explain(refusal: Refusal, registry: &NodeRegistry) -> Error {
+    let Refusal::LessSafe(view, shortfall) = refusal else {
+        return refusal.into();
+    };
+    let seeds = ClusterSnapshot::poll_all(&registry.seeds()).await;
+    Refusal::LessSafe(
+        view,
+        shortfall
+            .with_unreachable(|name| seeds.status(name).is_none())
+            .into(),
+    )
+    .into()
+}
