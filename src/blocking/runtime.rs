@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::error::Error;
 use crate::router::Router;
+use crate::runtime::task::Boxed;
 
 /// An async router and the background thread that runs its tasks. The thread stops on drop.
 pub(super) struct BackgroundRuntime {
@@ -67,6 +68,15 @@ impl Thread {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
+        let (sender, mut receiver) = oneshot::channel();
+        self.run_boxed(Box::pin(async move {
+            let _ = sender.send(work.await);
+        }))?;
+        receiver.try_recv().map_err(|_| Error::Closed)
+    }
+
+    /// Not generic, because a task and a blocking channel take much code for each type.
+    fn run_boxed(&self, work: Boxed<()>) -> Result<(), Error> {
         // A call from one of the router's callbacks, such as a password provider, would deadlock
         // waiting for its own thread.
         if Handle::try_current().is_ok_and(|runtime| runtime.id() == self.runtime.id()) {
@@ -74,10 +84,10 @@ impl Thread {
         }
         let (sender, receiver) = mpsc::sync_channel(1);
         self.runtime.spawn(async move {
-            // Drop the future before sending its output, so that the caller finds the future's
+            // The future is dropped before the caller wakes, so that the caller finds the future's
             // references to a guard gone.
-            let output = work.await;
-            let _ = sender.send(output);
+            work.await;
+            let _ = sender.send(());
         });
         receiver.recv().map_err(|_| Error::Closed)
     }

@@ -3,14 +3,16 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use crate::acquire::clean_label;
 use crate::clock;
 use crate::cluster::background::reconciler;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::startup::connect::ConnectOptions;
-use crate::cluster::startup::{config_check, connect};
+use crate::cluster::startup::config_check;
+use crate::cluster::startup::connect::{self, ConnectOptions};
 use crate::config::retain::RetainRules;
 use crate::config::{Config, ConfigError};
 use crate::error::Error;
@@ -70,7 +72,15 @@ impl Connector {
 
     /// Finds the view that the cluster serves, and lets the router use it. May be repeated after an
     /// error.
-    pub(super) async fn connect(&mut self) -> Result<(), Error> {
+    ///
+    /// The future is boxed here so that it is compiled once. An `async fn` would be compiled again in
+    /// every crate and codegen unit that awaits it, with all of the recovery code.
+    #[inline(never)]
+    pub(super) fn connect(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.establish())
+    }
+
+    async fn establish(&mut self) -> Result<(), Error> {
         let Self {
             config,
             known,
