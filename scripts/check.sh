@@ -1,19 +1,46 @@
 #!/usr/bin/env bash
-# What a change must pass beside the tests (scripts/test.sh): format, lints, documentation
-# without a warning and with working examples, licences and sources of the dependencies, alert rules, whether library
-# and program build the ways in which their users install them, the slow tests, the model of the
-# protocol, and whether the checkers catch their mutants.
-# It also type-checks the library for Windows, and beside the TLS features of `redis`.
+# Everything that a change must pass: format, lints, documentation and its examples, the licenses
+# and sources of the dependencies, other platforms and features, alert rules, all tests on every
+# supported server, the model of the protocol, and its mutants.
 #
 #   scripts/check.sh          all of it
 #   scripts/check.sh lints    format and lints alone
+#   scripts/check.sh tests    the tests alone, without the slow ones
 #
-# Installs what is missing, as scripts/test.sh does.
+# Installs missing system packages, through sudo unless you are root. Other server versions go
+# below target/, for which it needs micromamba.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/packages.sh
 
 say() { printf '\n== %s (%d s)\n' "$*" "$SECONDS"; }
+
+# One set of features for everything, so that each crate is built once.
+packages=(--workspace --exclude ringlock-modes --exclude ringlock-model --all-features)
+nextest=(with_signals cargo nextest run "${packages[@]}")
+# The other ignored tests only need more than redis-server.
+nightly='test(/::(locks_under_load_for_minutes|idle_leases_are_limited|no_renewed_lease_is_lost)$/)
+  | test(/::(the_events_at_the_default_times|ordinary_events)$/)
+  | test(/::the_readme_works_with_(a_git_url|the_packed_crates)$/)'
+
+run_tests() {
+  say "tests"
+  install_test_programs
+  install_cargo_tool cargo-nextest
+  # This also builds the examples and programs that tests start.
+  cargo test "${packages[@]}" --no-run
+  # .config/nextest.toml has the time limits and the scheduling.
+  "${nextest[@]}" --run-ignored all --filterset "not ($nightly)"
+
+  say "tests as the least-privilege user"
+  # scripts/nightly.sh runs more of them.
+  RINGLOCK_TEST_USER=least "${nextest[@]}" --test api -- locking::exclusion::
+}
+
+if [ "${1:-}" = tests ]; then
+  run_tests
+  exit
+fi
 
 say "format"
 cargo fmt --all --check
@@ -25,20 +52,19 @@ cargo clippy --package ringlock --lib -- -D warnings
 cargo clippy --package ringlock --lib --no-default-features -- -D warnings
 [ "${1:-}" != lints ] || exit 0
 
-# As in scripts/test.sh, so that nothing is built twice.
+# Incremental compilation only slows a first build.
 export CARGO_INCREMENTAL=0
-packages=(--workspace --exclude ringlock-modes --exclude ringlock-model)
 model=(cargo test --package ringlock-model --test model)
 
 say "documentation"
-RUSTDOCFLAGS="-D warnings" cargo doc "${packages[@]}" --all-features --no-deps
+RUSTDOCFLAGS="-D warnings" cargo doc "${packages[@]}" --no-deps
 # Every type in a documented signature has a page in ringlock's own reference.
 signature='class="(code-header|rust item-decl)">([^<]|<[^/]|</[^hp])*href="[./]*ringlock_(proto|ring)/'
 if grep -rlzE --include='*.html' "$signature" "${CARGO_TARGET_DIR:-target}/doc/ringlock"; then
   echo "these pages name a type that ringlock does not document" >&2
   exit 1
 fi
-cargo test "${packages[@]}" --all-features --doc
+cargo test "${packages[@]}" --doc
 
 say "dependencies"
 scripts/deny.sh
@@ -53,16 +79,16 @@ command -v promtool >/dev/null ||
 promtool check rules dashboards/alerts.yml
 promtool test rules tests/alerts.yml
 
+run_tests
+
 say "slow tests"
-install_test_programs
-install_cargo_tool cargo-nextest
-# Every test that the filter in .config/nextest.toml keeps out of scripts/test.sh.
-TORTURE_MINUTES=0.75 cargo nextest run "${packages[@]}" --all-features \
-  --ignore-default-filter --filterset 'not default()' --test-threads 2
+# Every test that the filter in .config/nextest.toml leaves out.
+TORTURE_MINUTES=0.75 "${nextest[@]}" --run-ignored all \
+  --ignore-default-filter --filterset "not default() & not ($nightly)" --test-threads 2
 
 say "service"
 # Two rounds: a server dies, and a node is removed.
-TORTURE_PRESET=service TORTURE_SEED=0 TORTURE_MINUTES=0.6 cargo nextest run "${packages[@]}" --all-features \
+TORTURE_PRESET=service TORTURE_SEED=0 TORTURE_MINUTES=0.6 "${nextest[@]}" \
   --ignore-default-filter --filterset 'binary(torture) & test(=one_run)'
 
 say "model"

@@ -12,14 +12,19 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 minutes=${1:-10}
-export RINGLOCK_VALKEY_SERVER=${RINGLOCK_VALKEY_SERVER:-$(scripts/server.sh valkey)}
-export RINGLOCK_REDIS_62_SERVER=${RINGLOCK_REDIS_62_SERVER:-$(scripts/server.sh redis-6.2)}
+. scripts/packages.sh
+install_test_programs
+# By day the seed is fixed.
+export RINGLOCK_SEED=${RINGLOCK_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}
+echo "RINGLOCK_SEED=$RINGLOCK_SEED"
 
 scripts/model.sh
 SIMULATION_SEEDS=5000 cargo test --release --package ringlock-proto --test simulation
-RINGLOCK_EXTENT=whole cargo test --all-features --lib --test api --test cli --test cluster --test redis --test torture -- --skip one_run
+RINGLOCK_EXTENT=whole cargo test --all-features --lib --test api --test cli --test cluster --test torture -- --skip one_run
+RINGLOCK_EXTENT=whole cargo test --all-features --test redis -- --include-ignored --skip for_minutes
+cargo test --package ringlock-ring
 cargo test --all-features --test api -- --ignored
-RINGLOCK_TEST_USER=least cargo test --all-features --test api -- lock:: leases:: wakeups::
+RINGLOCK_TEST_USER=least cargo test --all-features --test api -- exclusion:: leases:: wakeups::
 RINGLOCK_TEST_USER=least cargo test --all-features --test cluster -- lifecycle::
 # The guide's recipe for object stores. Its S3 client takes minutes to build.
 RINGLOCK_MINIO=$(scripts/server.sh minio) CARGO_TARGET_DIR=target/s3 cargo test --manifest-path tests/s3/Cargo.toml
@@ -29,7 +34,6 @@ scripts/tla.sh
 cargo test --workspace --all-features --benches
 # Fails on an overlap, and if a control run finds none.
 cargo bench --bench modes -- --only restarts --only limits --max-ttl 10s
-scripts/instructions.sh
 # Each feature alone, as a user's project has it.
 sed -n '/^\[features\]/,/^\[dep/s/^\([a-z0-9-]*\) = .*/\1/p' Cargo.toml | while read -r feature; do
   cargo check --package ringlock --no-default-features --features "$feature" </dev/null
@@ -61,3 +65,4 @@ for preset in failover sentinel stale partial blackout; do
     scripts/torture.sh --minutes "$third" --preset "$preset" --seed "$seed"
   done
 done
+scripts/instructions.sh

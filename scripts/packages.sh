@@ -44,7 +44,10 @@ unpack_conda_package() {
   command -v micromamba >/dev/null ||
     { echo "micromamba is needed to install $1" >&2; return 3; }
   rm -rf "$2.part"
-  micromamba create -y -q -p "$2.part" -c conda-forge "$1" "${@:3}" >&2 || return
+  mkdir -p target/conda
+  # Its caches and its list of environments stay below target/ too.
+  CONDARC=${CONDARC:-$HOME/.condarc} HOME=$PWD/target/conda MAMBA_ROOT_PREFIX=$PWD/target/conda \
+    micromamba create -y -q -p "$2.part" -c conda-forge "$1" "${@:3}" >&2 || return
   mv "$2.part" "$2"
 }
 
@@ -58,7 +61,48 @@ install_cargo_tool() {
     cargo install --locked --quiet --root "$home" "$1"
 }
 
-# install_test_programs: the programs that tests start, where they are missing, and the
+# unpack_debian_redis FOLDER: unpacks the distribution's Redis there, once, with the libraries that
+# the system lacks. apt gets private lists and a private cache, so it needs no root.
+unpack_debian_redis() {
+  [ ! -d "$1" ] || return 0
+  local part=$1.part package program
+  rm -rf "$part"
+  mkdir -p "$part"/{lists/partial,cache/archives/partial,root,bin}
+  # The system's hooks would write outside of that folder.
+  echo '#clear APT::Update;' >"$part/apt.conf"
+  local apt=(apt-get -qq -c "$part/apt.conf" -o "Dir::State::Lists=$part/lists" -o "Dir::Cache=$part/cache" -o Debug::NoLocking=1)
+  "${apt[@]}" update >&2 || return
+  "${apt[@]}" install --download-only --reinstall --no-install-recommends redis-server redis-tools >&2 || return
+  for package in "$part"/cache/archives/*.deb; do dpkg-deb -x "$package" "$part/root" || return; done
+  rm -rf "$part"/{lists,cache}
+  for program in redis-server redis-cli; do
+    cat >"$part/bin/$program" <<'SCRIPT'
+#!/bin/sh
+root=${0%/*}/../root
+for folder in "$root"/usr/lib/*-linux-* "$root"/lib/*-linux-*; do
+  export LD_LIBRARY_PATH="$folder${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}"
+done
+exec "$root/usr/bin/${0##*/}" "$@"
+SCRIPT
+    chmod +x "$part/bin/$program"
+  done
+  mv "$part" "$1"
+}
+
+# provide_redis: puts redis-server and redis-cli on the path, from target/servers if they are missing.
+provide_redis() {
+  local server=${RINGLOCK_REDIS_SERVER:-redis-server} unpacked=$PWD/target/servers/redis
+  if ! command -v "$server" >/dev/null; then
+    echo "no $server on the PATH: using one in target/servers"
+    { command -v apt-get >/dev/null && unpack_debian_redis "$unpacked"; } ||
+      unpack_conda_package redis-server=8.8.0 "$unpacked" ||
+      { echo "could not download a server: put redis-server on the PATH" >&2; return 1; }
+    export PATH="$PATH:$unpacked/bin"
+  fi
+  "$server" --version
+}
+
+# install_test_programs: everything that scripts/check.sh starts, where it is missing, and the
 # variables that name the servers below target/.
 install_test_programs() {
   command -v redis-server >/dev/null ||
@@ -72,12 +116,14 @@ install_test_programs() {
     install_package postgresql "postgresql-server postgresql" "postgresql postgresql-client" postgresql
   fi
   command -v node >/dev/null || install_package nodejs nodejs nodejs node
-  if [ -z "${RINGLOCK_VALKEY_SERVER:-}" ] || [ -z "${RINGLOCK_REDIS_62_SERVER:-}" ]; then
-    python3 -m pip --version >/dev/null 2>&1 ||
-      install_package python3-pip python3-pip py3-pip python
-    RINGLOCK_VALKEY_SERVER=${RINGLOCK_VALKEY_SERVER:-$(scripts/server.sh valkey)}
-    RINGLOCK_REDIS_62_SERVER=${RINGLOCK_REDIS_62_SERVER:-$(scripts/server.sh redis-6.2)}
-    export RINGLOCK_VALKEY_SERVER RINGLOCK_REDIS_62_SERVER
-  fi
-  redis-server --version
+  RINGLOCK_VALKEY_SERVER=${RINGLOCK_VALKEY_SERVER:-$(scripts/server.sh valkey)}
+  RINGLOCK_REDIS_62_SERVER=${RINGLOCK_REDIS_62_SERVER:-$(scripts/server.sh redis-6.2)}
+  RINGLOCK_REDIS_8_SERVER=${RINGLOCK_REDIS_8_SERVER:-$(scripts/server.sh redis-8)}
+  export RINGLOCK_VALKEY_SERVER RINGLOCK_REDIS_62_SERVER RINGLOCK_REDIS_8_SERVER
+}
+
+# with_signals COMMAND...: a script that is started in the background or by nohup ignores signals,
+# and so would the programs that the tests send them to.
+with_signals() {
+  if env --default-signal true 2>/dev/null; then env --default-signal "$@"; else "$@"; fi
 }

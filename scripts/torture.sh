@@ -44,7 +44,7 @@ profile=release
 while [ $# -gt 0 ]; do
   if [ "$1" = --again ]; then again=1; shift; continue; fi
   if [ "$1" = --slewed ]; then slewed=1; shift; continue; fi
-  if [ "$1" = --dev ]; then profile=dev; shift; continue; fi
+  if [ "$1" = --dev ]; then profile=test; shift; continue; fi
   [ $# -ge 2 ] || { echo "$1 needs a value" >&2; exit 2; }
   case $1 in
     --seed) seed=$2 ;;

@@ -250,11 +250,7 @@ mod tests {
 
     #[test]
     fn mutations_of_the_corpus_run() {
-        let seed = match std::env::var("RINGLOCK_SEED") {
-            Ok(text) => text.parse().expect("RINGLOCK_SEED is a number"),
-            Err(_) => rand::random(),
-        };
-        println!("RINGLOCK_SEED={seed}");
+        let seed = ringlock_test_support::seed();
         let mut rng = StdRng::seed_from_u64(seed);
         for (name, _) in TARGETS {
             let corpus = corpus(name);

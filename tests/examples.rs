@@ -12,12 +12,11 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::thread;
-use std::time::Instant;
 
 use ringlock::Config;
 use ringlock::blocking::Router;
 use ringlock_test_support::process::signal;
-use ringlock_test_support::{RedisServer, TEST_TIMEOUT, ms};
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -102,15 +101,6 @@ impl Fixture {
     }
 }
 
-#[track_caller]
-fn until(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "it did not come about");
-        thread::sleep(ms(1));
-    }
-}
-
 /// Status line and headers, and the body.
 fn ask(address: &str, method: &str, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
@@ -178,7 +168,9 @@ fn the_service_finishes_its_requests_before_it_ends() {
         let mut service = Example::start_in(place.folder.path(), "service", &[]);
         let address = service.says("listening on http://");
         let request = thread::spawn(move || invoice(&address, "42"));
-        until(|| locks.inspect("orders/42").unwrap().is_some());
+        wait_until(TEST_TIMEOUT, "the order is locked", || {
+            locks.inspect("orders/42").unwrap().is_some()
+        });
         service.signal(ending);
         let (head, _) = request.join().unwrap();
         assert!(head.starts_with("http/1.1 200 "), "{ending}: {head}");
@@ -267,7 +259,7 @@ fn prometheus_reads_what_the_callers_do() {
     let mut example = Example::start("prometheus", &[]);
     let url = example.says("http://");
     let (address, _) = url.split_once('/').unwrap();
-    until(|| {
+    wait_until(TEST_TIMEOUT, "the metrics show the calls", || {
         let (_, page) = ask(address, "GET", "/metrics");
         let granted = "ringlock_acquires_total{outcome=\"granted\"} ";
         let count = page.lines().find_map(|line| line.strip_prefix(granted));

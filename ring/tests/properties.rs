@@ -1,5 +1,4 @@
-//! What holds for every ring, on generated ones. Each run draws a seed and prints it when it fails;
-//! `PROPTEST_RNG_SEED=… cargo test` repeats it.
+//! What holds for every ring, on generated ones. `RINGLOCK_SEED` selects another seed.
 
 #![allow(
     clippy::unwrap_used,
@@ -11,7 +10,6 @@
 mod naive;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, RandomState};
 
 use naive::NaiveRing;
 use proptest::prelude::*;
@@ -25,11 +23,11 @@ const WHOLE: u128 = 1 << 64;
 const NATIVE: [Format; 3] = [Format::Xxh3, Format::Md5, Format::Crc32];
 
 fn config(cases: u32) -> ProptestConfig {
-    let seed = std::env::var("PROPTEST_RNG_SEED")
+    let seed = std::env::var("RINGLOCK_SEED")
         .ok()
         .and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(|| RandomState::new().hash_one(()));
-    println!("PROPTEST_RNG_SEED={seed}");
+    let seed = seed.unwrap_or(1);
+    println!("RINGLOCK_SEED={seed}");
     let mut config = ProptestConfig::with_cases(cases);
     config.rng_seed = RngSeed::Fixed(seed);
     config.failure_persistence = None;

@@ -711,6 +711,11 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(proptest::test_runner::Config {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(ringlock_test_support::seed()),
+            ..Default::default()
+        })]
+
         /// Compares with the `url` crate, which the parser avoids because server names do not need
         /// its IDNA tables.
         #[test]

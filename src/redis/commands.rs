@@ -220,7 +220,7 @@ pub(super) mod tests {
 
     #[test]
     fn commands_forbidden_in_scripts_are_refused() {
-        for edition in Edition::here() {
+        for edition in Edition::configured() {
             let server = RedisServer::start_edition(edition, &[]);
             let (mut refused, mut run) = (0, 0);
             for (name, _, flags) in commands(&server) {
@@ -241,7 +241,7 @@ pub(super) mod tests {
     #[test]
     fn keys_are_those_that_servers_find() {
         let digits = ["2", "3", "4", "5", "6", "7", "8", "9"];
-        for edition in Edition::here() {
+        for edition in Edition::configured() {
             let server = RedisServer::start_edition(edition, &[]);
             let mut client = server.client();
             let mut compared = 0;

@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn every_server_agrees_with_the_signatures() {
         let mut listed = Vec::new();
-        for edition in Edition::here() {
+        for edition in Edition::configured() {
             let server = RedisServer::start_edition(edition, &[]);
             let mut count = 0;
             for (name, arity, flags) in commands(&server) {

@@ -4,6 +4,5 @@ pub(crate) mod operator;
 pub(crate) mod paused_router;
 pub(crate) mod renewed_leases;
 pub(crate) mod servers;
-pub(crate) mod tcp_server;
 pub(crate) mod terminal;
 pub(crate) mod testbed;

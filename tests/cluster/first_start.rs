@@ -77,7 +77,7 @@ fn carry_out(server: &RedisServer, commands: &[&[&str]]) {
 
 #[tokio::test]
 async fn servers_that_have_forgotten_nothing_start_at_once() {
-    let servers = Edition::ALL.map(|edition| {
+    let servers = Edition::configured().into_iter().map(|edition| {
         let flushed = FORGETS.map(|commands| {
             let server = RedisServer::start_edition(edition, &[]);
             carry_out(&server, commands);
@@ -85,7 +85,7 @@ async fn servers_that_have_forgotten_nothing_start_at_once() {
         });
         (edition, RedisServer::start_edition(edition, &[]), flushed)
     });
-    for (edition, sound, flushed) in &servers {
+    for (edition, sound, flushed) in &servers.collect::<Vec<_>>() {
         up_for(sound, 2).await;
         for (server, commands) in flushed.iter().zip(FORGETS) {
             up_for(server, 2).await;

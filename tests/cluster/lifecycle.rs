@@ -939,7 +939,7 @@ async fn a_total_outage_is_not_a_new_cluster() {
 /// The error of a node that cannot be initialised contains the server's reason.
 #[tokio::test]
 async fn a_node_that_refuses_its_first_view_is_reported_with_its_reason() {
-    for edition in ringlock_test_support::edition::Edition::ALL {
+    for edition in ringlock_test_support::edition::Edition::configured() {
         let lonely = ["--min-replicas-to-write", "1"];
         let fine = RedisServer::start_edition(edition, &[]);
         let refusing = RedisServer::start_edition(edition, &lonely);

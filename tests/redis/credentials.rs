@@ -240,7 +240,7 @@ fn users(server: &RedisServer) -> Vec<String> {
 /// default user.
 #[tokio::test]
 async fn a_user_without_a_password() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let rights = ["--user", "bob", "on", "nopass", "~*", "+@all"];
         let (server, port) = RedisServer::start_edition_on_tcp(edition, &rights);
         let socket = server.socket().display().to_string();

@@ -85,7 +85,7 @@ fn membership_requests() -> [Request; 5] {
 
 #[tokio::test]
 async fn a_membership_request_is_applied_completely_or_not_at_all() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         for request in membership_requests() {
             let states_without = async |command: &str| {
@@ -119,7 +119,7 @@ async fn a_denied_downgrade_keeps_the_key_locked() {
     if let Request::Extend { token, .. } = &mut downgrade {
         *token = token.in_mode(Mode::Shared);
     }
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         for command in commands() {
             let node = node_with_lock(&server).await;

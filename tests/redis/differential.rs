@@ -252,7 +252,7 @@ async fn with_restarts(edition: Edition, encoding: Encoding) {
 /// again.
 #[tokio::test]
 async fn a_takeover_keeps_the_time_in_quarantine() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &FORGETFUL);
         let node = RedisNode::new(&server.url(), RedisOptions::default()).expect("a node");
         let mut client = server.client();
@@ -323,47 +323,61 @@ async fn a_takeover_keeps_the_time_in_quarantine() {
     }
 }
 
+/// Defines a test for each workload and each encoding.
 macro_rules! on {
-    ($on:ident, $module:ident: $($name:ident)*) => {
+    ($on:ident, $module:ident $(, $attribute:meta)?) => {
         mod $module {
-            $(mod $name {
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn by_script() {
-                    crate::differential::$name(crate::differential::Edition::$on, crate::differential::Encoding::Script).await;
-                }
+            on!(@workload $on, one_by_one $(, $attribute)?);
+            on!(@workload $on, in_batches $(, $attribute)?);
+            on!(@workload $on, with_restarts $(, $attribute)?);
+        }
+    };
+    (@workload $on:ident, $workload:ident $(, $attribute:meta)?) => {
+        mod $workload {
+            use crate::differential::{Edition, Encoding, $workload};
 
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn by_pipeline() {
-                    crate::differential::$name(crate::differential::Edition::$on, crate::differential::Encoding::Pipeline).await;
-                }
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[$attribute])?
+            async fn by_script() {
+                $workload(Edition::$on, Encoding::Script).await;
+            }
 
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn by_command() {
-                    crate::differential::$name(crate::differential::Edition::$on, crate::differential::Encoding::Command).await;
-                }
-            })*
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[$attribute])?
+            async fn by_pipeline() {
+                $workload(Edition::$on, Encoding::Pipeline).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[$attribute])?
+            async fn by_command() {
+                $workload(Edition::$on, Encoding::Command).await;
+            }
         }
     };
 }
 
-on!(System, on_system: one_by_one in_batches with_restarts);
-on!(Valkey, on_valkey: one_by_one in_batches with_restarts);
+on!(System, on_system);
+on!(Valkey, on_valkey, ignore = "needs Valkey: scripts/check.sh");
 
 /// It has no `SET … NX GET`: every encoding falls back to scripts there.
 mod on_redis_62 {
     use crate::differential::{Edition, Encoding};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs Redis 6.2: scripts/check.sh"]
     async fn one_by_one() {
         crate::differential::one_by_one(Edition::Redis62, Encoding::Command).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs Redis 6.2: scripts/check.sh"]
     async fn in_batches() {
         crate::differential::in_batches(Edition::Redis62, Encoding::Command).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs Redis 6.2: scripts/check.sh"]
     async fn with_restarts() {
         crate::differential::with_restarts(Edition::Redis62, Encoding::Command).await;
     }
@@ -379,11 +393,13 @@ mod of_readers {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs Valkey: scripts/check.sh"]
     async fn on_valkey() {
         crate::differential::with_readers(Edition::Valkey, Encoding::Command).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs Redis 6.2: scripts/check.sh"]
     async fn on_redis_62() {
         crate::differential::with_readers(Edition::Redis62, Encoding::Script).await;
     }

@@ -91,6 +91,7 @@ pub(crate) fn keys(server: &RedisServer) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn a_release_by_command_reports_what_is_there() {
     let (server, node) = newest().await;
     ask(&node, acquire("mine", 1), LONG).await.unwrap();
@@ -114,6 +115,7 @@ async fn a_release_by_command_reports_what_is_there() {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn free_keys_are_set_together() {
     let (server, node) = newest().await;
     calls(&server, "msetex");
@@ -133,6 +135,7 @@ async fn free_keys_are_set_together() {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn one_held_key_keeps_no_other_from_being_set() {
     let (server, node) = newest().await;
     ask(&node, acquire("held", 1), LONG).await.unwrap();
@@ -153,6 +156,7 @@ async fn one_held_key_keeps_no_other_from_being_set() {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn an_own_entry_is_found_again() {
     let (_server, node) = newest().await;
     ask(&node, acquire("a", 1), LONG).await.unwrap();
@@ -161,6 +165,7 @@ async fn an_own_entry_is_found_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn keys_of_different_ttls_are_set_one_by_one() {
     let (server, node) = newest().await;
     calls(&server, "msetex");
@@ -179,6 +184,7 @@ async fn keys_of_different_ttls_are_set_one_by_one() {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn counters_of_quorums_waste_no_count() {
     let (server, node) = newest().await;
     calls(&server, "msetex");
@@ -195,6 +201,7 @@ async fn counters_of_quorums_waste_no_count() {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn a_key_is_granted_once_however_often_it_is_asked_for() {
     let (server, node) = newest().await;
     calls(&server, "msetex");
@@ -210,6 +217,7 @@ async fn a_key_is_granted_once_however_often_it_is_asked_for() {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn no_release_overtakes_an_acquire_that_is_sent_again() {
     let (server, node) = newest().await;
     ask(&node, acquire("held", 1), LONG).await.unwrap();
@@ -232,6 +240,7 @@ async fn no_release_overtakes_an_acquire_that_is_sent_again() {
 
 /// The view changes behind the back of the connection, which has read it before.
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn entries_made_under_another_view_are_released() {
     let (server, node) = newest().await;
     let other = ViewId { epoch: 2, ..VIEW };
@@ -267,6 +276,7 @@ async fn entries_made_under_another_view_are_released() {
 /// A connection that has not read the view asks for it by script, which checks it
 /// ahead of the entries.
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn the_first_acquire_under_a_view_is_a_script() {
     let (server, _) = newest().await;
     without_shared_checks(&server);
@@ -305,6 +315,7 @@ async fn works(server: &RedisServer, node: &RedisNode) {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn commands_that_the_user_may_not_use_are_done_without() {
     let (server, node) = newest().await;
     drop(node);
@@ -333,6 +344,7 @@ async fn commands_that_the_user_may_not_use_are_done_without() {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn an_encoding_is_a_limit() {
     let server = RedisServer::start_edition(Edition::Valkey, &["--save", ""]);
     drop(serving(&server.url(), RedisOptions::default()).await);

@@ -89,7 +89,7 @@ fn answers_are_those_of_the_pipeline() {
         with_error.ignore_errors().clone(),
         pipe(),
     ];
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         let mut client = server.client();
         for pipeline in &pipelines {
@@ -107,7 +107,7 @@ fn answers_are_those_of_the_pipeline() {
 
 #[test]
 fn numbers_beyond_those_of_lua_are_exact_or_an_error() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         let mut client = server.client();
         let mut pipe = pipe();
@@ -139,7 +139,7 @@ fn numbers_beyond_those_of_lua_are_exact_or_an_error() {
 
 #[test]
 fn a_late_writer_changes_nothing() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         let mut client = server.client();
         // In this order: by length, and then by bytes.
@@ -170,7 +170,7 @@ fn a_late_writer_changes_nothing() {
 /// What a client does next depends on the code of the error.
 #[test]
 fn a_server_that_accepts_no_writes_says_why() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         let mut client = server.client();
         for (setting, code) in [
@@ -328,7 +328,7 @@ fn what_a_script_cannot_do_is_refused_before_anything_is_sent() {
 
 #[test]
 fn a_command_may_be_as_long_as_stated() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         let members: Vec<u32> = (0..7_898).collect();
         let add = cmd("SADD").arg("set").arg(&members).clone();
@@ -339,7 +339,7 @@ fn a_command_may_be_as_long_as_stated() {
 
 #[test]
 fn missing_permissions_are_named() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let (server, port) = RedisServer::start_edition_on_tcp(edition, &[]);
         let write = |key: &str| {
             let client = Client::open(format!("redis://app:secret@127.0.0.1:{port}")).unwrap();
@@ -366,7 +366,7 @@ fn missing_permissions_are_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_cluster_keeps_fences_beside_the_data() {
-    for edition in [Edition::System, Edition::Valkey] {
+    for edition in Edition::system_and(&[Edition::Valkey]) {
         let cluster = RedisCluster::start(edition);
         let seed = format!("redis://127.0.0.1:{}", cluster.port(0));
         let client = redis::cluster::ClusterClient::new(vec![seed]).unwrap();

@@ -330,7 +330,7 @@ async fn nobody_gains(edition: Edition, disruption: Disruption, reported: Report
 
 #[tokio::test]
 async fn a_server_that_became_another_grants_nothing_to_idle_connections() {
-    let each = Edition::ALL.map(async |edition| {
+    let each = Edition::configured().into_iter().map(async |edition| {
         for disruption in Disruption::ALL {
             nobody_gains(edition, disruption, Reported::Yes, false).await;
         }
@@ -341,7 +341,7 @@ async fn a_server_that_became_another_grants_nothing_to_idle_connections() {
 /// Without a pause: a push is processed ahead of the next reply.
 #[tokio::test]
 async fn replaced_data_is_noticed_ahead_of_the_next_grant() {
-    let each = Edition::ALL.map(async |edition| {
+    let each = Edition::configured().into_iter().map(async |edition| {
         for disruption in Disruption::ALL
             .into_iter()
             .filter(|disruption| disruption.is_pushed())
@@ -356,11 +356,10 @@ async fn replaced_data_is_noticed_ahead_of_the_next_grant() {
 #[tokio::test]
 async fn a_user_who_learns_nothing_gets_no_more() {
     // Most of it is waiting for resyncs.
-    let cases = Edition::ALL.map(|edition| [(edition, false), (edition, true)]);
-    let each = cases
-        .as_flattened()
-        .iter()
-        .map(async |&(edition, is_busy)| {
+    let each = Edition::configured()
+        .into_iter()
+        .flat_map(|edition| [(edition, false), (edition, true)])
+        .map(async |(edition, is_busy)| {
             for disruption in Disruption::ALL {
                 // A connection that writes rules out a partial resync.
                 if !(is_busy && disruption == PartialResync) {
@@ -420,7 +419,7 @@ async fn a_lease_outlives_its_server_and_its_fence_is_not_given_again() {
 /// open connections, and the next one finds that it has lost nothing.
 #[tokio::test]
 async fn a_first_replica_is_no_loss_of_data() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let (server, port) = RedisServer::start_edition_on_tcp(edition, &[]);
         let node = serving(&server.url(), RedisOptions::default()).await;
         assert!(is_granted(&ask(&node, acquire("a", 1), LONG).await));
@@ -446,7 +445,7 @@ async fn a_first_replica_is_no_loss_of_data() {
 /// no effect.
 #[tokio::test]
 async fn a_server_that_stays_itself_goes_on() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         for reported in [Reported::Yes, Reported::Denied] {
             let (server, _) = RedisServer::start_edition_on_tcp(edition, &[]);
             if reported == Reported::Denied {
@@ -483,7 +482,7 @@ async fn a_server_that_stays_itself_goes_on() {
 /// While a server is not permitted to hold locks, its error states why.
 #[tokio::test]
 async fn a_policy_or_role_that_changes_is_reported_with_what_to_do() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let (server, _) = RedisServer::start_edition_on_tcp(edition, &[]);
         drop(serving(&server.url(), RedisOptions::default()).await);
         for node in nodes(&server.url()).await {

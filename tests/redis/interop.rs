@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Error, Guard, Loss, Released, Router};
-use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, seed};
+use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, random_fraction, seed};
 
 const TTL: Duration = Duration::from_secs(20);
 
@@ -348,7 +348,7 @@ async fn no_two_are_inside_at_once() {
                     }
                     // As the text requires: a random pause, so that one of them
                     // wins eventually.
-                    std::thread::sleep(Duration::from_micros(rand::random_range(0..3000)));
+                    std::thread::sleep(Duration::from_millis(3).mul_f64(random_fraction()));
                 }
             })
         };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use ringlock::Router;
-use ringlock_test_support::{Arm, Cluster, KEY, MARGIN, TEST_TIMEOUT, amount, ms};
+use ringlock_test_support::{Arm, Cluster, KEY, MARGIN, TEST_TIMEOUT, amount, ms, random_fraction};
 use tokio::task::JoinSet;
 
 const READERS: usize = 64;
@@ -16,7 +16,7 @@ async fn read_for_ever(router: Router, longest: Arc<Mutex<Duration>>) {
     loop {
         let guard = router.acquire(KEY).shared().await.unwrap();
         let begun = Instant::now();
-        tokio::time::sleep(ms(10).mul_f64(1.0 + rand::random::<f64>())).await;
+        tokio::time::sleep(ms(10).mul_f64(1.0 + random_fraction())).await;
         guard.release().await.unwrap();
         let mut longest = longest.lock();
         *longest = begun.elapsed().max(*longest);

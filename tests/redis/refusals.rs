@@ -214,7 +214,7 @@ fn assert_reported(at: &str, answer: Answer, case: &Case) -> NodeError {
 
 #[tokio::test]
 async fn refusals_are_reported_by_what_they_mean() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         for case in cases() {
             for encoding in ENCODINGS {
                 let at = format!("{edition:?} {encoding:?} {}", case.name);
@@ -268,7 +268,7 @@ async fn refusals_are_reported_by_what_they_mean() {
 /// An entry outlives its lease by a tenth. An old primary must not turn that margin into validity.
 #[tokio::test]
 async fn a_server_that_rejects_writes_rejects_a_short_extend_too() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let (server, url) = start(edition);
         let node = serving(&url, RedisOptions::default()).await;
         ask(&node, extend("held", 1), LONG).await.unwrap();
@@ -287,7 +287,7 @@ async fn a_server_that_rejects_writes_rejects_a_short_extend_too() {
 /// password.
 #[tokio::test]
 async fn a_server_with_too_many_clients() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let (server, with_password) = start(edition);
         let mut admin = server.client();
         // Open connections stay open.
@@ -312,7 +312,7 @@ async fn a_server_with_too_many_clients() {
 
 #[tokio::test]
 async fn a_server_that_still_loads_its_data() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let mut server = RedisServer::start_edition(edition, &["--rdbcompression", "no"]);
         let mut admin = server.client();
         for key in 0..10 {
@@ -435,7 +435,7 @@ async fn round(node: &RedisNode, round: u32) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_that_are_flushed_all_the_time() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         for encoding in ENCODINGS {
             let (server, url) = start(edition);
             let options = || RedisOptions::default().encoding(encoding);
@@ -483,7 +483,7 @@ async fn every_script_is_loaded_again() {
         round: 1,
         proposer: 1,
     };
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let (server, url) = start(edition);
         let options = || RedisOptions::default().encoding(Encoding::Script);
         drop(serving(&url, options()).await);
@@ -537,7 +537,7 @@ async fn every_script_is_loaded_again() {
 
 #[tokio::test]
 async fn a_full_server_accepts_a_restamp() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let (server, url) = start(edition);
         let node = serving(&url, RedisOptions::default()).await;
         run(
@@ -558,7 +558,7 @@ async fn a_full_server_accepts_a_restamp() {
 /// After a release, its own acquire is not sent again.
 #[tokio::test]
 async fn no_acquire_is_sent_again_behind_its_release() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let (server, url) = start(edition);
         let options = || RedisOptions::default().encoding(Encoding::Script);
         drop(serving(&url, options()).await);
@@ -636,7 +636,7 @@ async fn a_swap_and_a_restore_keep_their_order_after_a_script_flush() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn routers_under_flushes() {
     for (replicas, nodes) in [(1, 1), (3, 3)] {
-        for edition in Edition::ALL {
+        for edition in Edition::configured() {
             let servers: Vec<_> = (0..nodes).map(|_| start(edition)).collect();
             let builder = servers.iter().enumerate();
             let builder = builder.fold(Router::builder(), |builder, (index, (_, url))| {

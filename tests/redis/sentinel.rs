@@ -12,13 +12,8 @@ use ringlock::{
     Cause, Config, Error, Fence, Guard, Init, MemoryNode, NodeConfig, NodeErrorKind, Released,
     Router, RouterBuilder,
 };
-use ringlock_test_support::edition::Edition;
-use ringlock_test_support::process::{ServerProcess, free_port};
+use ringlock_test_support::sentinel::{SERVICE, Sentinel};
 use ringlock_test_support::{MARGIN, RedisServer, TEST_TIMEOUT, ms, pause_since, wait_until};
-use tempfile::TempDir;
-
-/// The name of the service.
-const SERVICE: &str = "main";
 
 /// Longer than a failover takes on a busy machine.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(40);
@@ -28,60 +23,6 @@ const MAX_TTL: Duration = Duration::from_secs(3);
 /// The passwords of the servers and of the sentinels.
 const PASSWORD: &str = "s3cret";
 const SENTINEL_PASSWORD: &str = "w4tcher";
-
-/// A separate sentinel process; it is killed on drop.
-struct Sentinel {
-    process: ServerProcess,
-    port: u16,
-    /// The sentinel rewrites its configuration there.
-    _directory: TempDir,
-}
-
-impl Sentinel {
-    /// Watches the primary at `port` of the loopback, and decides alone where
-    /// `quorum` is 1.
-    fn start(primary: u16, quorum: usize) -> Self {
-        let port = free_port("127.0.0.1");
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("sentinel.conf");
-        let settings = format!(
-            "port {port}\nbind 127.0.0.1\ndir {}\nrequirepass {SENTINEL_PASSWORD}\n\
-             sentinel sentinel-pass {SENTINEL_PASSWORD}\n\
-             sentinel monitor {SERVICE} 127.0.0.1 {primary} {quorum}\n\
-             sentinel auth-pass {SERVICE} {PASSWORD}\n\
-             sentinel down-after-milliseconds {SERVICE} 500\n\
-             sentinel failover-timeout {SERVICE} 3000\n",
-            directory.path().display()
-        );
-        std::fs::write(&file, settings).unwrap();
-        let mut process = ServerProcess::sentinel(Edition::System.program(), &file);
-        let started = process.start(&[], TEST_TIMEOUT, || connect(port).map(drop));
-        started.expect("a sentinel");
-        Self {
-            process,
-            port,
-            _directory: directory,
-        }
-    }
-
-    fn client(&self) -> redis::Connection {
-        connect(self.port).expect("a sentinel")
-    }
-
-    /// What it knows of the replicas of the service.
-    fn replicas(&self) -> Vec<HashMap<String, String>> {
-        let mut client = self.client();
-        let mut question = redis::cmd("SENTINEL");
-        question.arg("REPLICAS").arg(SERVICE);
-        question.query(&mut client).unwrap()
-    }
-}
-
-/// A connection to the sentinel at `port` of the loopback.
-fn connect(port: u16) -> redis::RedisResult<redis::Connection> {
-    let url = format!("redis://default:{SENTINEL_PASSWORD}@127.0.0.1:{port}");
-    redis::Client::open(url)?.get_connection()
-}
 
 /// A primary, its replica, and their sentinels.
 struct Watched {
@@ -111,18 +52,18 @@ impl Watched {
             fact(&replica, "master_link_status").as_deref() == Some("up")
         });
         let quorum = sentinels / 2 + 1;
+        let options = [
+            ("auth-pass", PASSWORD),
+            ("down-after-milliseconds", "500"),
+            ("failover-timeout", "3000"),
+        ];
         let sentinels: Vec<_> = (0..sentinels)
-            .map(|_| Sentinel::start(port, quorum))
+            .map(|_| Sentinel::start(port, quorum, Some(SENTINEL_PASSWORD), &options))
             .collect();
         for sentinel in &sentinels {
             // A sentinel that does not know the others and the replica yet
             // decides nothing.
-            wait_until(FAILOVER_TIMEOUT, "a sentinel knows the replica", || {
-                let is_fit = |replica: &HashMap<String, String>| {
-                    replica["flags"] == "slave" && replica["master-link-status"] == "ok"
-                };
-                sentinel.replicas().iter().any(is_fit)
-            });
+            sentinel.wait_for_replica();
         }
         let others = sentinels.len() - 1;
         for sentinel in &sentinels {

@@ -27,7 +27,7 @@ async fn lock_until(node: &RedisNode, is_done: impl Fn() -> bool) {
 
 #[test]
 fn a_result_is_shared_for_its_ttl_and_is_not_logged() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &["--appendonly", "yes"]);
         let check = |ttl: u32| -> String {
             Script::new(SCRIPT)
@@ -58,7 +58,7 @@ fn a_result_is_shared_for_its_ttl_and_is_not_logged() {
 
 #[tokio::test]
 async fn a_busy_connection_keeps_using_shared_checks() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         let node = serving(&server.url(), RedisOptions::default()).await;
         // Only the check sends PTTL here. A check that fails is not repeated.

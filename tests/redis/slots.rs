@@ -96,6 +96,7 @@ async fn a_primary_that_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn a_failover_on_request() {
     moves(Edition::Valkey, |cluster, _| cluster.fail_over(0)).await;
 }
@@ -103,7 +104,7 @@ async fn a_failover_on_request() {
 /// The replica has all that counts, because the node was sealed: the lease lives on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_of_a_sealed_node() {
-    for edition in [Edition::System, Edition::Valkey] {
+    for edition in Edition::system_and(&[Edition::Valkey]) {
         let cluster = RedisCluster::start(edition);
         let tags = tags(&cluster);
         let router = builder(&cluster, &tags).connect().await.unwrap();
@@ -154,7 +155,7 @@ async fn a_seal_includes_the_other_nodes_of_its_primary() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slot_that_migrates() {
-    for edition in [Edition::System, Edition::Valkey] {
+    for edition in Edition::system_and(&[Edition::Valkey]) {
         moves(edition, |cluster, tag| cluster.migrate(tag, 1, || {})).await;
     }
 }
@@ -201,7 +202,7 @@ async fn a_canceled_migration_is_repaired_as_a_data_loss() {
 /// A script derives the names of permits, which must be of the node's slot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn permits_of_a_slot_that_migrates() {
-    for edition in [Edition::System, Edition::Valkey] {
+    for edition in Edition::system_and(&[Edition::Valkey]) {
         let cluster = RedisCluster::start(edition);
         let tags = tags(&cluster);
         let builder = builder(&cluster, &tags).override_replicas("three/", 3);

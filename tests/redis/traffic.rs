@@ -110,7 +110,7 @@ async fn connect(url: &str) -> Router {
 
 #[tokio::test]
 async fn a_connect_sends_neither_the_scripts_nor_the_view_again() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &["--save", ""]);
         drop(connect(&server.url()).await);
         let (url, traffic) = metered(&server).await;
@@ -126,6 +126,7 @@ async fn a_connect_sends_neither_the_scripts_nor_the_view_again() {
 
 /// The server has many scripts, and some of ours, as after a router of another version.
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn missing_scripts_are_uploaded_at_connect() {
     let server = RedisServer::start_edition(Edition::Valkey, &["--save", ""]);
     let ours = [
@@ -216,7 +217,7 @@ async fn readers_that_share_an_increment_get_the_specified_counts() {
 /// B11. The release must not count as a reading for the acquire right behind it.
 #[tokio::test]
 async fn the_clock_is_read_for_an_acquire_and_not_for_a_release() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &["--save", ""]);
         without_shared_checks(&server);
         let node = serving(&server.url(), RedisOptions::default()).await;

@@ -154,7 +154,7 @@ fn with_least_user_of(edition: Edition) -> (RedisServer, String) {
 /// error: a router asks which of the newer commands there are, and tries none.
 #[tokio::test]
 async fn a_user_with_minimal_permissions() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let (server, url) = with_least_user_of(edition);
         let mut client = server.client();
         let reset = redis::cmd("CONFIG").arg("RESETSTAT").exec(&mut client);

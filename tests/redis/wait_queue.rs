@@ -133,7 +133,7 @@ fn compare(server: &RedisServer, script: &str, seed: u64) -> Result<(), String> 
 #[test]
 fn the_script_matches_the_reference() {
     let seed = seed();
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         let result = compare(&server, SCRIPT, seed);
         assert_eq!(result, Ok(()), "{edition:?}, seed {seed}");

@@ -159,7 +159,7 @@ impl Settings {
         let named = PRESETS.iter().find(|(name, _)| *name == preset);
         let names = PRESETS.map(|(name, _)| name).join(", ");
         let settings = Self {
-            seed: reported("TORTURE_SEED").map_or_else(rand::random, |text| {
+            seed: reported("TORTURE_SEED").map_or_else(ringlock_test_support::seed, |text| {
                 text.parse().expect("TORTURE_SEED is a number")
             }),
             preset: named

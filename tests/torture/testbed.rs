@@ -18,7 +18,7 @@ use crate::layout::Layout;
 use crate::log::Log;
 use crate::observer::{self, LastObservation};
 use crate::process::{Reported, Role, url};
-use crate::sentinel::Sentinel;
+use crate::sentinel::MonitoredReplica;
 use crate::server::Server;
 use crate::settings::{SLEWS, Settings};
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
@@ -36,14 +36,14 @@ pub(crate) struct ServerSite {
     /// The socket of the node's current server.
     pub(crate) target: Target,
     /// If the node has a Sentinel, clients use it instead of the proxy.
-    pub(crate) sentinel: Option<Sentinel>,
+    pub(crate) sentinel: Option<MonitoredReplica>,
 }
 
 impl ServerSite {
     /// Returns the URL by which clients reach the node.
     fn url(&self) -> String {
         let sentinel = self.sentinel.as_ref();
-        sentinel.map_or_else(|| self.proxy.url(), Sentinel::url)
+        sentinel.map_or_else(|| self.proxy.url(), MonitoredReplica::url)
     }
 }
 
@@ -79,7 +79,7 @@ impl Testbed {
             let mut server = Server::start(root, layout.is_durable(&name), shim, target.clone());
             let sentinel = layout
                 .has_sentinel(&name)
-                .then(|| Sentinel::start(&sockets.join(format!("{name}.sentinel")), &mut server));
+                .then(|| MonitoredReplica::start(&mut server));
             let proxy = Proxy::on(url(sockets, &name), target.clone(), Mode::Pass);
             let (log, ended) = (Arc::clone(log), Arc::clone(&is_over));
             let (observation, observer) = observer::start(

@@ -122,7 +122,7 @@ impl ServerProcess {
             .stdout(output)
             .stderr(Stdio::null())
             .spawn()
-            .expect("redis-server must be installed: scripts/test.sh does it");
+            .expect("redis-server must be on the PATH: scripts/test.sh provides one");
         let child = self.child.insert(child);
         let deadline = Instant::now() + limit;
         loop {
@@ -154,6 +154,14 @@ impl ServerProcess {
             child.kill().expect("kill the server");
             child.wait().expect("reap the server");
         }
+    }
+
+    /// Sends SIGTERM, and waits until the process has exited.
+    pub fn terminate(&mut self) {
+        if let Some(child) = &self.child {
+            signal(child, "-TERM");
+        }
+        self.wait();
     }
 
     /// Waits for the process to exit on its own.

@@ -786,7 +786,7 @@ async fn malformed_replies() {
 #[tokio::test]
 async fn random_replies() {
     let mut rng = StdRng::seed_from_u64(seed());
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &["--save", ""]);
         answers_nonsense(&server, &mut rng).await;
     }

@@ -244,11 +244,12 @@ async fn no_wait_is_a_single_try() {
 
 /// Without a wait the call waits for nobody; with one a single try becomes a
 /// wait.
-#[tokio::test]
+#[cfg_attr(feature = "test-util", tokio::test(start_paused = true))]
+#[cfg_attr(not(feature = "test-util"), tokio::test)]
 async fn the_last_wait_setting_wins() {
     let router = Router::in_memory(1).await.unwrap();
     let guard = router.acquire(KEY).await.unwrap();
-    let started = Instant::now();
+    let started = tokio::time::Instant::now();
     let error = router.try_acquire(KEY).wait(ms(50)).await.unwrap_err();
     assert!(matches!(error, Error::TimedOut { .. }), "{error}");
     assert!(started.elapsed() >= ms(50));

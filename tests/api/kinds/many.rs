@@ -585,7 +585,8 @@ async fn a_lost_lease_loses_the_set() {
     }
 }
 
-#[tokio::test]
+#[cfg_attr(feature = "test-util", tokio::test(start_paused = true))]
+#[cfg_attr(not(feature = "test-util"), tokio::test)]
 async fn a_set_is_over_when_its_first_lease_is() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(1).await;

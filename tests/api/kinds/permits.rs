@@ -317,7 +317,8 @@ async fn a_quorum_grants_permits_without_one_of_its_nodes() {
     }
 }
 
-#[tokio::test]
+#[cfg_attr(feature = "test-util", tokio::test(start_paused = true))]
+#[cfg_attr(not(feature = "test-util"), tokio::test)]
 async fn work_under_a_permit_is_told_of_its_loss() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = router(&cluster, 1).await;

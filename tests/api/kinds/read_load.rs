@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringlock::{MemoryNode, Router};
-use ringlock_test_support::{KEY, ms, name};
+use ringlock_test_support::{KEY, ms, name, random_fraction};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -40,7 +40,7 @@ async fn processes(
 
 /// Up to `longest`, evenly spread.
 async fn pause(longest: Duration) {
-    sleep(longest.mul_f64(rand::random())).await;
+    sleep(longest.mul_f64(random_fraction())).await;
 }
 
 async fn read_for_ever(router: Router) {
@@ -87,7 +87,7 @@ async fn requests_a_call(routers: usize, writes: f64, retain: Duration) -> f64 {
             callers.spawn(async move {
                 for _ in 0..CALLS {
                     let acquire = router.acquire(KEY);
-                    let guard = if rand::random::<f64>() < writes {
+                    let guard = if random_fraction() < writes {
                         acquire.await
                     } else {
                         acquire.shared().await

@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Fence, Init, Router};
-use ringlock_test_support::{ARMS, Arm, Cluster, TestNode, amount, name};
+use ringlock_test_support::{ARMS, Arm, Cluster, TestNode, amount, name, seed};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::task::JoinSet;
 
@@ -30,13 +30,6 @@ const CHILD: &str = "RINGLOCK_TEST_CHILD";
 fn now() -> u64 {
     let time = clock_gettime(ClockId::Boottime);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
-}
-
-fn seed() -> u64 {
-    match std::env::var("RINGLOCK_SEED") {
-        Ok(seed) => seed.parse().expect("RINGLOCK_SEED is a number"),
-        Err(_) => rand::random(),
-    }
 }
 
 /// One lease, as its holder saw it.
@@ -221,7 +214,7 @@ async fn a_child() {
 
 fn grow_in_the_order_of_grants(replicas: usize) {
     let seed = seed();
-    println!("RINGLOCK_SEED={seed} n={replicas}");
+    println!("n={replicas}");
     let cluster = Cluster::start(Arm::Redis, 5);
     let urls: Vec<String> = cluster
         .nodes
@@ -284,7 +277,7 @@ fn fences_of_quorums_grow_in_the_order_of_grants() {
 #[tokio::test]
 async fn fences_grow_whichever_majority_grants() {
     let seed = seed();
-    println!("RINGLOCK_SEED={seed}");
+
     let mut random = StdRng::seed_from_u64(seed);
     for replicas in [3, 5] {
         let cluster = Cluster::start(Arm::Memory, replicas);

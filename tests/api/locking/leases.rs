@@ -535,7 +535,8 @@ impl Node for Late {
 /// The last node gets the request in the middle of the lease, or after it: its
 /// entry would last a whole ttl from then. The guard is alive, and nothing
 /// inspects it.
-#[tokio::test]
+#[cfg_attr(feature = "test-util", tokio::test(start_paused = true))]
+#[cfg_attr(not(feature = "test-util"), tokio::test)]
 async fn a_lapsed_lease_is_released_at_the_lapse() {
     const TTL: Duration = Duration::from_secs(4);
     let mut cases = tokio::task::JoinSet::new();
@@ -796,7 +797,7 @@ async fn replicas_are_healed_one_after_the_other() {
 
 #[tokio::test]
 async fn an_entry_without_expiry_is_repaired_or_reported() {
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &["--save", "", "--appendonly", "no"]);
         let mut client = server.client();
         let name = format!("ringlock:{KEY}");

@@ -362,7 +362,8 @@ async fn a_task_that_locks_a_retained_key_repeatedly_lets_others_run() {
 }
 
 /// Kept alive from the moment when the lease would no longer last for a whole ttl.
-#[tokio::test]
+#[cfg_attr(feature = "test-util", tokio::test(start_paused = true))]
+#[cfg_attr(not(feature = "test-util"), tokio::test)]
 async fn a_caller_that_stays_for_long_is_kept_alive() {
     let cluster = Cluster::start(Arm::Memory, 1);
     // A third of the ttl is longer than a busy machine stalls.

@@ -15,6 +15,7 @@ use rand::{RngExt, SeedableRng};
 use ringlock::{Acquire, Init, MemoryNode, Released, Router, RouterBuilder};
 use ringlock_test_support::{
     Arm, BRIEF_TTL, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, amount, eventually, name,
+    seed,
 };
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
@@ -322,11 +323,7 @@ impl Bench {
 }
 
 fn seed() -> u64 {
-    let seed = match std::env::var("RINGLOCK_SEED") {
-        Ok(seed) => seed.parse().expect("RINGLOCK_SEED is a number"),
-        Err(_) => rand::random(),
-    };
-    println!("RINGLOCK_SEED={seed}");
+    let seed = seed();
     seed
 }
 

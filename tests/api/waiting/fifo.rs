@@ -75,7 +75,7 @@ async fn hold(router: &Router) -> Guard {
 
 #[tokio::test]
 async fn waiters_are_served_in_their_order_of_arrival() {
-    let editions = Edition::here().into_iter().map(|edition| Cluster {
+    let editions = Edition::configured().into_iter().map(|edition| Cluster {
         nodes: vec![TestNode::Redis(RedisServer::start_edition(edition, &[]))],
     });
     let others = [(Arm::Memory, 1), (Arm::Memory, 3), (Arm::Redis, 3)];
@@ -369,7 +369,7 @@ async fn consecutive_readers_are_woken_together() {
 
 #[tokio::test]
 async fn a_queue_leaves_no_tracked_key_on_the_server() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let nodes = vec![TestNode::Redis(RedisServer::start_edition(edition, &[]))];
         let cluster = Cluster { nodes };
         let holder = hold(&cluster.router(1).await).await;

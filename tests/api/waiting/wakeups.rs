@@ -506,7 +506,7 @@ async fn two_queues_share_a_key() {
 
 #[tokio::test]
 async fn the_server_stops_tracking_keys_that_are_no_longer_used() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         let builder = Router::builder().node("a", server.url()).init(Init::Now);
         let router = builder.connect().await.unwrap();

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use ringlock::{Config, Router};
+use ringlock_test_support::{TEST_TIMEOUT, ms, wait_until};
 use serde_json::Value;
 
-use crate::support::testbed::{Job, Testbed, names, until};
-use ringlock_test_support::ms;
+use crate::support::testbed::{Job, Testbed, names};
 
 /// Two routers that take one key from each other, until this is dropped.
 struct ContendingRouters {
@@ -38,7 +38,9 @@ impl ContendingRouters {
             };
             runtime.block_on(async { tokio::join!(contender("web-1"), contender("web-2")) });
         });
-        until("they fight", || grants.load(Ordering::Relaxed) > 20);
+        wait_until(6 * TEST_TIMEOUT, "the key changes hands", || {
+            grants.load(Ordering::Relaxed) > 20
+        });
         let thread = Some(thread);
         Self { is_over, thread }
     }

@@ -89,7 +89,7 @@ fn recreate(pod: &mut Pod<'_>) -> Range<Instant> {
     pod.server.terminate();
     assert!(!pod.is_ready());
     std::thread::sleep(RECREATION_DELAY);
-    pod.server.start();
+    pod.server.spawn();
     let back_at = Instant::now();
     assert!(pod.is_ready());
     sealed_at..back_at

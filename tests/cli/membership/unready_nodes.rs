@@ -25,7 +25,7 @@ fn keys_do_not_move_to_a_full_member() {
 #[test]
 fn a_full_member_keeps_its_leases_through_new_views() {
     std::thread::scope(|scope| {
-        for edition in Edition::ALL {
+        for edition in Edition::configured() {
             scope.spawn(move || assert_full_member_keeps_its_lease(edition));
         }
     });

@@ -261,6 +261,7 @@ fn status_begins_with_what_it_means_for_locks() {
 
 /// Valkey calls the mode by another name than Redis, and its clusters may have databases.
 #[test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 fn a_valkey_cluster_has_databases() {
     let arguments = ["--cluster-databases", "4"];
     let (server, port, _) = RedisServer::start_in_cluster_mode(Edition::Valkey, &arguments);

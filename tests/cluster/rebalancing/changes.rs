@@ -167,7 +167,8 @@ fn every_change_of_quorums() {
 }
 
 /// A plan of many changes takes no longer than a plan of one.
-#[tokio::test]
+#[cfg_attr(feature = "test-util", tokio::test(start_paused = true))]
+#[cfg_attr(not(feature = "test-util"), tokio::test)]
 async fn many_changes_at_once() {
     let cluster = Cluster::start(Arm::Memory, 5);
     let router = crate::rebalancing::connect(&cluster, 3, 3).await;

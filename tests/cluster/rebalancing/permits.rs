@@ -51,7 +51,8 @@ fn contenders(routers: &[Router], is_over: &Arc<AtomicBool>) -> JoinSet<usize> {
         callers.spawn(async move {
             let mut granted = 0;
             while !is_over.load(Ordering::Relaxed) {
-                let permit = semaphore.acquire().ttl(MAX_TTL).wait(TEST_TIMEOUT).await;
+                // The six callers ahead may each hold one of two permits for a whole TTL.
+                let permit = semaphore.acquire().wait(6 * MAX_TTL + TEST_TIMEOUT).await;
                 let permit = permit.expect("a permit");
                 let (lease, end) = ((permit.slot(), caller), permit.valid_until());
                 {

@@ -84,6 +84,8 @@ impl RunningWorkload {
         let is_over = Arc::new(AtomicBool::new(false));
         // A crew that uses up the share of a busy machine delays the renewals of its thread.
         let longest_hold = amount(100, 30) as u64;
+        // A node that has lost its data is out for more than a TTL, however fast the machine is.
+        let wait = (4 * ttl).max(ms(10_000));
         let mut set = JoinSet::new();
         for task in 0..tasks {
             let (router, is_over) = (routers[task % routers.len()].clone(), Arc::clone(&is_over));
@@ -92,7 +94,7 @@ impl RunningWorkload {
                 let (mut history, mut errors) = (Vec::new(), Vec::new());
                 while !is_over.load(Ordering::Relaxed) {
                     let key = format!("crew-{}", random.random_range(0..KEYS));
-                    let acquire = router.acquire(&key).ttl(ttl).wait(ms(10_000));
+                    let acquire = router.acquire(&key).ttl(ttl).wait(wait);
                     match acquire.await {
                         Ok(guard) => {
                             let from = now().as_nanos();

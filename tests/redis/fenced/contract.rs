@@ -64,6 +64,7 @@ async fn a_transaction_that_times_out_leaves_no_key_watched() {
 }
 
 #[test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 fn a_cluster_replica_tells_a_readonly_connection_to_find_the_primary() {
     let cluster = RedisCluster::start(Edition::Valkey);
     let tag = cluster.tags(0).next().unwrap();
@@ -100,6 +101,7 @@ fn a_key_of_another_slot_that_the_user_may_only_write_is_refused_first() {
 }
 
 #[test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 fn keys_of_two_slots_leave_a_valkey_cluster_intact() {
     let cluster = RedisCluster::start(Edition::Valkey);
     let tag = cluster.tags(0).next().unwrap();
@@ -122,6 +124,7 @@ fn keys_of_two_slots_leave_a_valkey_cluster_intact() {
 }
 
 #[test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 fn a_standalone_valkey_is_not_taken_for_a_cluster() {
     let server = RedisServer::start_edition(Edition::Valkey, &[]);
     let mut data = server.client();
@@ -148,6 +151,7 @@ fn a_standalone_valkey_is_not_taken_for_a_cluster() {
 }
 
 #[test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 fn a_foreign_key_on_the_same_valkey_server_is_refused_first() {
     let cluster = RedisCluster::start(Edition::Valkey);
     let mut tags = cluster.tags(0);
@@ -223,7 +227,7 @@ fn a_fenced_read_refuses_the_write_of_an_earlier_holder() {
 
 #[test]
 fn a_full_server_can_be_emptied_and_still_raises_the_fence() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &[]);
         let mut data = server.client();
         run(&mut data, "MSET a 1 b 2");
@@ -236,6 +240,7 @@ fn a_full_server_can_be_emptied_and_still_raises_the_fence() {
 }
 
 #[test]
+#[ignore = "needs Redis 6.2: scripts/check.sh"]
 fn a_float_increment_does_not_crash_redis_62() {
     let server = RedisServer::start_edition(Edition::Redis62, &[]);
     let mut data = server.client();
@@ -320,7 +325,7 @@ fn connect_as(server: &RedisServer, port: u16, rules: &str) -> Connection {
 
 #[test]
 fn the_permissions_that_12706fe_named_still_work() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let (server, port) = RedisServer::start_edition_on_tcp(edition, &[]);
         let rules = "+eval +get +set +del +rpush +expire ~order:* ~{order:*";
         let mut data = connect_as(&server, port, rules);
@@ -343,7 +348,7 @@ fn the_permissions_in_the_guide_allow_its_example() {
     let guide = include_str!("../../../docs/guide/fencing.md");
     let (_, rules) = guide.split_once("ACL SETUSER app").unwrap();
     let (rules, _) = rules.split_once("```").unwrap();
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let (server, port) = RedisServer::start_edition_on_tcp(edition, &[]);
         let mut data = connect_as(&server, port, rules);
         let mut write = pipe();

@@ -325,6 +325,7 @@ async fn compare(edition: Edition) {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis 6.2: scripts/check.sh"]
 async fn on_redis_62() {
     compare(Edition::Redis62).await;
 }
@@ -335,13 +336,13 @@ async fn on_system() {
 }
 
 #[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 async fn on_valkey() {
     compare(Edition::Valkey).await;
 }
 
 #[tokio::test]
+#[ignore = "needs Redis 8: scripts/check.sh"]
 async fn on_redis_8() {
-    if Edition::here().contains(&Edition::Redis8) {
-        compare(Edition::Redis8).await;
-    }
+    compare(Edition::Redis8).await;
 }

@@ -222,6 +222,7 @@ fn an_undeclared_key_that_has_yet_to_be_imported_is_not_taken_for_absent() {
 }
 
 #[test]
+#[ignore = "needs Valkey: scripts/check.sh"]
 fn a_single_command_across_databases_is_refused_as_without_a_fence() {
     let pair = Pair::start_with(Edition::Valkey, &["--cluster-databases", "2"]);
     let mut data = pair.connect_to_source(false);

@@ -114,7 +114,7 @@ async fn a_vote_is_not_taken_for_the_one_before() {
 async fn at_random() {
     let seed = seed();
     let mut rng = StdRng::seed_from_u64(seed);
-    for edition in Edition::ALL {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &["--save", ""]);
         drop(serving(&server.url(), RedisOptions::default()).await);
         let mut believed = 0;

@@ -17,13 +17,18 @@ pub mod fork;
 pub mod node;
 mod polling;
 mod redis_cluster;
+pub mod sentinel;
 pub mod server;
 pub mod shim;
 mod users;
 
+use std::cell::RefCell;
 use std::sync::OnceLock;
 use std::task::{Context, Poll};
 use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
 pub use cluster::{ARMS, Arm, Cluster, TestNode};
 pub use polling::{eventually, pause_since, wait_until};
@@ -82,13 +87,21 @@ pub async fn is_waiting<F: Future + Unpin>(future: &mut F) -> bool {
     std::future::poll_fn(once).await
 }
 
-/// Returns the seed for a randomized test: `RINGLOCK_SEED` if set, or a new one. Prints the seed so
-/// that a failure can be reproduced.
+/// Returns the seed for a randomized test: `RINGLOCK_SEED` if set, as at night, or a fixed one.
+/// Prints the seed so that a failure can be reproduced.
 pub fn seed() -> u64 {
     let seed = match std::env::var("RINGLOCK_SEED") {
         Ok(text) => text.parse().expect("RINGLOCK_SEED is a number"),
-        Err(_) => rand::random(),
+        Err(_) => 1,
     };
     println!("RINGLOCK_SEED={seed}");
     seed
+}
+
+/// Returns the next number in `0.0..1.0` of this thread's sequence, which depends only on [`seed`].
+pub fn random_fraction() -> f64 {
+    thread_local! {
+        static GENERATOR: RefCell<StdRng> = RefCell::new(StdRng::seed_from_u64(seed()));
+    }
+    GENERATOR.with_borrow_mut(|generator| generator.random())
 }

@@ -27,7 +27,7 @@ pub fn wait_until(limit: Duration, what: &str, mut condition: impl FnMut() -> bo
 fn next_pause(begun: Instant, limit: Duration, what: &str) -> Duration {
     assert!(
         begun.elapsed() < limit,
-        "in {limit:?} it did not come about that {what}"
+        "timed out after {limit:?} while waiting until {what}"
     );
     pause_since(begun)
 }

@@ -1,11 +1,10 @@
 //! Test servers, each in its own directory.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use redis::{Connection, FromRedisValue, Value, cmd};
-pub use ringlock_servers::{connect, url_of};
 use tempfile::TempDir;
 
 use crate::edition::Edition;
@@ -13,6 +12,8 @@ use crate::process::{ServerProcess, free_cluster_ports, free_dual_stack_port, fr
 use crate::users::{
     DEFAULT_PASSWORD, RESTRICTED_PASSWORD, is_least, least_user, queue_rights, retention_rights,
 };
+
+pub use ringlock_servers::{connect, url_of};
 
 /// The time allowed for a server to start on a busy machine.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -139,6 +140,20 @@ impl RedisServer {
         self.directory.path().join("redis.sock")
     }
 
+    /// Returns the directory with the server's data.
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Returns a field of `INFO`, or `None` if the server does not report it or hangs up.
+    pub fn info(&self, field: &str) -> Option<String> {
+        let mut client = redis::Client::open(self.admin_url()).ok()?;
+        cmd("INFO")
+            .query::<redis::InfoDict>(&mut client)
+            .ok()?
+            .get(field)
+    }
+
     /// The node URL.
     pub fn url(&self) -> String {
         self.url_as("ringlock", RESTRICTED_PASSWORD)
@@ -199,6 +214,11 @@ impl RedisServer {
         // The server closes the connection instead of replying.
         let _ = cmd("SHUTDOWN").exec(&mut self.client());
         self.process.wait();
+    }
+
+    /// Sends SIGTERM, as a service manager does, and waits until the server has exited.
+    pub fn terminate(&mut self) {
+        self.process.terminate();
     }
 
     /// Kills and restarts the server. Without persistence, it restarts empty.

@@ -7,7 +7,7 @@ use crate::deployment::schedule::NodeEvent;
 use crate::deployment::wait_until_healthy;
 use crate::fault_injector::FaultInjector;
 use crate::history::{Action, AfterSeal, Fault, Restart, Setup};
-use crate::sentinel::Sentinel;
+use crate::sentinel::MonitoredReplica;
 use crate::server::Standby;
 use crate::testbed::ServerSite;
 

@@ -184,7 +184,7 @@ fn ask(socket: &mut UnixStream, words: &str) -> String {
 
 #[test]
 fn servers_answer_as_the_table_says() {
-    for edition in Edition::here() {
+    for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &["--save", ""]);
         let mut socket = UnixStream::connect(server.socket()).unwrap();
         for row in &ROWS {

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use ringlock::Config;
+use ringlock_test_support::RedisServer;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::manifest::{Manifest, text};
-use crate::support::tcp_server::TcpServer;
 use crate::support::testbed::{Run, names};
 
 /// The manifest's times, and the shorter ones of the test.
@@ -22,7 +22,8 @@ const TIMES: [(&str, &str); 3] = [
 pub(super) struct Pod<'a> {
     manifest: &'a Manifest,
     pub(super) name: String,
-    pub(super) server: TcpServer,
+    pub(super) server: RedisServer,
+    port: u16,
     config_volume: TempDir,
 }
 
@@ -33,7 +34,11 @@ impl<'a> Pod<'a> {
         let pods: Vec<Self> = pods.map(|name| Self::start(manifest, name)).collect();
         let mut config = manifest.file("ringlock.toml").to_owned();
         for pod in &pods {
-            config = replace(&config, &manifest.url(&pod.name), &pod.server.url());
+            config = replace(
+                &config,
+                &manifest.url(&pod.name),
+                &format!("redis://127.0.0.1:{}", pod.port),
+            );
         }
         for (long, short) in TIMES {
             config = replace(&config, long, short);
@@ -62,10 +67,12 @@ impl<'a> Pod<'a> {
                 _ => arguments.extend(option),
             }
         }
+        let (server, port) = RedisServer::start_on_tcp(&arguments);
         Self {
             manifest,
             name,
-            server: TcpServer::new(&arguments),
+            server,
+            port,
             config_volume: tempfile::tempdir().unwrap(),
         }
     }
@@ -96,7 +103,7 @@ impl<'a> Pod<'a> {
         let ["sh", "-c", script] = probe[..] else {
             panic!("the probe is no shell command: {probe:?}");
         };
-        let port = self.server.port.to_string();
+        let port = self.port.to_string();
         let script = replace(script, &self.manifest.port(), &port);
         self.exec(&["sh", "-c", &script]).code == 0
     }
