@@ -1,4 +1,4 @@
-# Prometheus alerting rules; load them with `rule_files`. The `observability` chapter of
+# Prometheus alerting rules; load them with `rule_files`. The Operations page of
 # ringlock's guide explains each alert and how to respond.
 groups:
   - name: ringlock

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks what adding ringlock does to an application's build and to its TLS, for the combinations
-# of features in docs/guide/configuration.md. The conflicts listed there must still fail, so that
+# of features in docs/guide/reference.md. The conflicts listed there must still fail, so that
 # the guide stays true.
 #
 #   scripts/compatibility.sh quick    type-checks the crate `redis` and compares rustls's providers

@@ -46,7 +46,7 @@ unpack_conda_package() {
   rm -rf "$2.part"
   mkdir -p target/conda
   # Its caches and its list of environments stay below target/ too.
-  CONDARC=${CONDARC:-$HOME/.condarc} HOME=$PWD/target/conda MAMBA_ROOT_PREFIX=$PWD/target/conda \
+  HOME=$PWD/target/conda MAMBA_ROOT_PREFIX=$PWD/target/conda \
     micromamba create -y -q -p "$2.part" -c conda-forge "$1" "${@:3}" >&2 || return
   mv "$2.part" "$2"
 }

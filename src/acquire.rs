@@ -265,6 +265,20 @@ impl Acquire {
     /// single attempt, like [`Router::try_acquire`](crate::Router::try_acquire), but wraps its error
     /// in [`Error::TimedOut`]. The first attempt gets 50 ms for its replies, even if the wait is
     /// shorter.
+    ///
+    /// Routers are [served in order](crate::guide::locking#waiting-and-fairness), within these
+    /// limits:
+    /// - A waiter that is paused or dead is skipped after about 0.1 s, and at most a few seconds.
+    ///   If it dies together with the holder, the next one can be 5 s late.
+    /// - After a broken connection or a restart, waiters rejoin the queue within 5 s, in a new
+    ///   order. They notice a newly granted permission within a minute.
+    /// - A router can take a key several times in a row: for about 100 ms, and at most
+    ///   `max_local_handoffs` times. One whose callers arrive faster than it is served can take
+    ///   most turns.
+    /// - If a router waits for more than 65,536 keys on one server, the further calls poll.
+    ///
+    /// Passing a key to another process takes about two round trips, and in a Redis Cluster one
+    /// `PUBLISH` over the cluster bus.
     pub fn wait(mut self, wait: Duration) -> Self {
         if self.retry.is_single {
             self.retry.attempts = None;
@@ -328,7 +342,7 @@ impl Acquire {
 
     /// Sets how long the process may retain the lease for its next caller. Zero disables retention.
     /// Defaults to `router.retain`, and is capped at the cluster's `max_ttl` minus the TTL. See the
-    /// guide's chapter on [retained leases](crate::guide::retention).
+    /// guide's section on [retained leases](crate::guide::performance#retained-leases).
     pub fn retain(mut self, time: Duration) -> Self {
         self.rare_mut().retain = Some(time);
         self

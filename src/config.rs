@@ -148,7 +148,7 @@ pub struct RouterConfig {
     pub hand_overs: u32,
     /// How long the process may keep a released lease, so that its next caller can reuse the lease
     /// without a round trip. `0s` disables retention. `retain + ttl` must not exceed `max_ttl`. See
-    /// the guide's chapter on [retained leases](crate::guide::retention).
+    /// the guide's section on [retained leases](crate::guide::performance#retained-leases).
     #[serde(with = "duration")]
     pub retain: Duration,
     /// Whether shared (read) leases are enabled. This is a cluster-wide setting. Versions of
@@ -172,7 +172,7 @@ pub struct RouterConfig {
     /// clients.
     ///
     /// A cluster keeps the prefix that it was created with. A router adopts the cluster's if its own
-    /// is the default or comes from a URL. See the guide's chapter on
+    /// is the default or comes from a URL. See the guide's section on
     /// [migration](crate::guide::migration).
     pub key_prefix: String,
     /// The prefix of the Redis keys that hold ringlock's internal state, followed by `!`. Clusters
@@ -182,8 +182,8 @@ pub struct RouterConfig {
     pub init: Init,
     /// Whether a server that may have lost locks waits for them to expire, which is the default.
     /// A cluster keeps the setting that it was created with, and a router with the default refuses
-    /// a cluster that continues. See the guide's chapter on [one
-    /// server](crate::guide::one_server).
+    /// a cluster that continues. See the guide's section on [skipping the
+    /// quarantine](crate::guide::guarantees#skipping-the-quarantine).
     #[serde(skip_serializing_if = "is_default")]
     pub on_data_loss: OnDataLoss,
     /// What to do if the cluster's topology differs from the one configured here.
@@ -599,7 +599,7 @@ setters! {
 #[doc(hidden)]
 impl Config {
     /// The advice for a configured prefix that is not the cluster's.
-    pub const KEY_PREFIX_REMEDY: &str = "if the cluster's prefix is the wrong one, for example because other lock clients share your keys, follow \"Changing the key prefix\" in the guide's chapter on migration; otherwise configure the cluster's prefix";
+    pub const KEY_PREFIX_REMEDY: &str = "if the cluster's prefix is the wrong one, for example because other lock clients share your keys, follow \"Changing the key prefix\" in the guide's Migration page; otherwise configure the cluster's prefix";
 
     /// Returns true if the cluster's key prefix replaces the configured one (C12). Earlier releases
     /// ignored a prefix in a URL, so applying it could move an upgraded service to other keys.
@@ -630,7 +630,7 @@ impl Config {
                 format!(
                     "{PROBLEM}, because ringlock adds a hash tag to each key in a Redis Cluster"
                 ),
-                "while such clients run, take their lock too: see the guide's chapter on migration"
+                "while such clients run, take their lock too: see the guide's Migration page"
                     .into(),
             ));
         }
@@ -657,7 +657,7 @@ mod tests {
 
     /// Returns the sample file from the guide, including its documented defaults.
     fn documented() -> String {
-        let chapter = include_str!("../docs/guide/configuration.md");
+        let chapter = include_str!("../docs/guide/reference.md");
         let file = chapter
             .lines()
             .skip_while(|line| *line != "```toml")

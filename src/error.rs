@@ -249,7 +249,7 @@ pub enum Error {
     },
     /// Two of the configured nodes belong to different clusters.
     #[error(
-        "nodes {first} and {second} belong to different clusters: if they are meant to be separate, configure the nodes of one; otherwise follow \"Two clusters\" in the guide's chapter on changing the nodes"
+        "nodes {first} and {second} belong to different clusters: if they are meant to be separate, configure the nodes of one; otherwise follow \"Two clusters\" in the guide's Operations page"
     )]
     TwoClusters {
         /// A node of one cluster.

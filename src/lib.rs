@@ -43,11 +43,11 @@
 //! |---|---|
 //! | [`guide::locking`] | error types, try-lock, several keys, streams of keys, shutdown |
 //! | [`guide`] | the whole manual: servers, modes, TTLs, fencing, operation |
-//! | [`guide::assumptions`] | the guarantees, and what they require |
+//! | [`guide::guarantees`] | the guarantees, and what they require |
 //! | [`Config`] | `ringlock.toml`, and the same in code |
 //! | [`rebalancer`] | adding, removing and replacing nodes |
 //!
-#![doc = concat!("Rust ", env!("CARGO_PKG_RUST_VERSION"), " or newer, on Unix systems and Windows. Tested on Linux; see the [platforms](guide::assumptions#platforms).")]
+#![doc = concat!("Rust ", env!("CARGO_PKG_RUST_VERSION"), " or newer, on Unix systems and Windows. Tested on Linux; see the [platforms](guide::guarantees#platforms).")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(not(any(unix, windows)))]

@@ -9,7 +9,26 @@
 //! rolls it back. Concurrent coordinators are safe: the nodes vote on each step, and every
 //! coordinator follows the result.
 //!
-//! The guide's chapter on [membership](crate::guide::membership) has a runbook.
+//! The guide's page on [operations](crate::guide::operations) has a runbook.
+//!
+//! ```rust,no_run
+//! use ringlock::{Change, Config, NodeConfig, Router};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let router = Router::connect(Config::load("ringlock.toml")?).await?;
+//!     let rebalancer = router.rebalancer();
+//!     let plan = rebalancer.plan([Change::Add(NodeConfig::new("d", "redis://127.0.0.1:7004"))]).await?;
+//!     println!("{plan}");
+//!     let report = rebalancer.apply(&plan, |progress| println!("{}", progress.phase)).await?;
+//!     println!("done after {:?}", report.elapsed);
+//!     for member in router.view().members() {
+//!         println!("{} at {}", member.name, member.address);
+//!     }
+//!     Ok(())
+//! }
+//! ```
+#![doc = include_str!("rebalancer/planned_restarts.md")]
 
 mod abort_note;
 mod change;
@@ -253,6 +272,13 @@ impl Rebalancer {
 
     /// Applies `plan`, calling `progress` every half second. [`Plan::duration`] gives the expected
     /// duration.
+    ///
+    /// Held leases survive as long as every node serves and accepts writes. The change starts once
+    /// a majority of the current nodes can vote, and a majority of the planned nodes and all that
+    /// receive keys accept writes. It waits for a quarantined or sealed node that receives keys.
+    ///
+    /// Only `ringlock plan` tries every required command on a new server, and checks it for
+    /// evictions. After `max_ttl` is lowered, renewals are capped at the new value.
     ///
     /// # Errors
     /// - [`RebalanceError::Outdated`] and [`Newcomer`](RebalanceError::Newcomer): the view is unchanged.

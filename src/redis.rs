@@ -34,9 +34,8 @@
 //!
 //! The commands run in one Lua script. The highest token of `account:42` is stored in the *fence
 //! key* `{account:42}!f`, for [`DEFAULT_FENCE_TTL`] unless [`fence_ttl`](FencedWrite::fence_ttl) or
-//! [`persistent_fence`](FencedWrite::persistent_fence) says otherwise. The guide's chapter on
-//! fencing has the ACL rights, the rules for Redis Cluster, and every remaining difference from
-//! unfenced commands.
+//! [`persistent_fence`](FencedWrite::persistent_fence) says otherwise.
+#![doc = include_str!("redis/details.md")]
 
 mod commands;
 mod effects;

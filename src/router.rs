@@ -149,6 +149,8 @@ impl Router {
     /// Fencing tokens do not increase from one run to the next, so a test must also reset any
     /// resource that has stored one.
     ///
+    /// Shared leases are enabled, unlike in a new cluster on real servers.
+    ///
     /// # Errors
     /// [`Error::Config`] if `nodes` is zero or exceeds the maximum size of a ring.
     pub async fn in_memory(nodes: usize) -> Result<Self, Error> {
@@ -240,10 +242,13 @@ impl Router {
     /// - The errors of [`Acquire`], converted: `work` has not run.
     /// - The error of `work`, unchanged, even if the lease was lost too.
     /// - [`Error::Lost`], converted: `work` returned `Ok`, but the lease ended first, so another
-    ///   holder may have worked at the same time. A lock that was deleted on the server can go
-    ///   unnoticed, for example if the release gets no reply: see [the
-    ///   guide](crate::guide::locking). (A failed [`adopt`](Self::adopt) also returns `Lost`,
+    ///   holder may have worked at the same time. (A failed [`adopt`](Self::adopt) also returns `Lost`,
     ///   without running `work`.)
+    ///
+    /// A lock that was deleted on the server is detected at the next renewal or release. A scope
+    /// relies on the local clock instead if its release gets too few replies, or if it sends none:
+    /// for a shared or retained lease, or within `at_least`. To detect the first case, hold a
+    /// guard, whose `release` returns `Released::Unknown`.
     ///
     /// # Cancel safety
     /// Dropping the future drops `work` and releases the lock.
@@ -373,6 +378,8 @@ impl Router {
 
     /// Returns the nodes that store the lock on `key`, and their quorum size. Contacts no server.
     ///
+    /// To use the ring without locks or servers, depend on the `ringlock-ring` crate.
+    ///
     /// # Errors
     /// [`Error::Key`], [`Error::Forked`], and [`Error::NotReady`] until a lazy router has connected.
     pub fn route(&self, key: impl IntoKey) -> Result<Route, Error> {
@@ -408,6 +415,16 @@ impl Router {
     /// succeeds, provided that every replica responds and has the lease, and no membership change
     /// is in progress. The call makes a single attempt by default. With [`wait`](Acquire::wait), it
     /// retries while too few nodes respond.
+    ///
+    /// An adoption that fails after it has reached a quorum may have extended the lease by its TTL.
+    /// A server that restarts from a snapshot can bring back a string that was already used, if its
+    /// TTL was close to `max_ttl`.
+    ///
+    /// An adoption leaves the previous holder's entry on a node that it cannot reach, or that the
+    /// key has left in a finished or aborted membership change. Until that entry expires, the node
+    /// does not count for the adopted lease or any later one. If the key moves back to it, the key
+    /// can stay blocked, a lease on it can be lost, and the used string can work again. So wait
+    /// `max_ttl` plus a tenth before you reverse a change or repeat an aborted one.
     ///
     /// # Errors
     /// - [`Error::Lost`]: another client holds the key, or the lease ended before it was adopted.
@@ -484,8 +501,8 @@ impl Router {
     /// Returns a handle to the leader election `name`, in which one campaigning process at a time
     /// is the leader.
     ///
-    /// `name` is an ordinary lock key. See the guide's chapter on
-    /// [elections](crate::guide::elections).
+    /// `name` is an ordinary lock key. See the guide's section on
+    /// [elections](crate::guide::locking#leader-election).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -516,7 +533,7 @@ impl Router {
     }
 
     /// Returns a snapshot of the router's counters and gauges. The `metrics` feature exports these
-    /// and more: see [`guide::observability`](crate::guide::observability).
+    /// and more: see [`guide::reference`](crate::guide::reference).
     pub fn stats(&self) -> Stats {
         self.leases.counters().snapshot()
     }
@@ -562,6 +579,13 @@ impl Router {
     /// [`at_least`](Acquire::at_least) or [`grace`](Acquire::grace) keep locked are not waited for,
     /// and do not count against `all_released`. If the process exits before that time is over, they
     /// stay locked until they expire: after `at_least`, or the TTL plus `grace`, whichever is longer.
+    ///
+    /// A `scope` inside another one is a new acquire, so it fails with `Error::Closed` during the
+    /// shutdown.
+    ///
+    /// Drop any stream of acquires that you no longer poll, such as one that you have left with
+    /// `break`. Otherwise its requests in flight use up the timeout, and their keys stay locked;
+    /// `all_released` is then false.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> ringlock::Result<()> {

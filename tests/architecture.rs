@@ -540,7 +540,7 @@ fn every_check_that_a_rule_cites_exists() {
     let others = [
         "docs/evidence/README.md",
         "docs/tla/README.md",
-        "docs/guide/assumptions.md",
+        "docs/guide/guarantees.md",
         "ARCHITECTURE.md",
         "CONTRIBUTING.md",
     ];
@@ -553,7 +553,7 @@ fn every_check_that_a_rule_cites_exists() {
 #[test]
 fn an_operating_rule_covers_every_assumption_of_the_protocol() {
     let protocol = read("docs/PROTOCOL.md").unwrap();
-    let guide = read("docs/guide/assumptions.md").unwrap();
+    let guide = read("docs/guide/guarantees.md").unwrap();
     let assumptions: Vec<&str> = rules(&protocol)
         .map(|(id, _)| id)
         .filter(|id| id.starts_with('D'))

@@ -266,3 +266,14 @@ fn prometheus_reads_what_the_callers_do() {
         count.is_some_and(|count| count != "0")
     });
 }
+
+#[test]
+#[cfg_attr(not(feature = "metrics"), ignore = "its example needs --all-features")]
+fn opentelemetry_exports_the_acquire_span() {
+    let mut example = Example::start("opentelemetry", &[]);
+    assert!(
+        example
+            .lines
+            .any(|line| line.unwrap() == "exported the span acquire")
+    );
+}

@@ -1,5 +1,5 @@
 # Three Redis servers for ringlock that restart one at a time, without losing a lease.
-# docs/guide/kubernetes.md explains the image, the first start and the timeouts.
+# README.md explains the image, the first start and the timeouts.
 #
 # This example was not run on a real cluster. Its commands are tested against local servers.
 # The servers have no password: restrict access to them before you use it in production.

@@ -19,8 +19,8 @@ use crate::telemetry::stats::CallMetrics;
 
 impl Acquire {
     /// Asks for a shared lease: other shared leases of the key may be valid at the same
-    /// time, an exclusive one may not. See the guide's chapter on
-    /// [kinds of locks](crate::guide::kinds).
+    /// time, an exclusive one may not. See the guide's section on
+    /// [readers and writers](crate::guide::locking#readers-and-writers).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -34,6 +34,10 @@ impl Acquire {
     /// While nobody else waits for the key, readers of one router share a single lease, and only
     /// the first contacts the nodes. All have the first reader's fencing token, expiry and label.
     /// The lease is released when the last reader finishes.
+    ///
+    /// It lasts 25% longer than the requested TTL, up to `max_ttl`. If it is lost, all of those
+    /// readers lose it, and one that joins it can reach `max_hold` up to a sixteenth early. Other
+    /// Redlock clients cannot acquire a key that readers hold.
     ///
     /// An [adopted](crate::Router::adopt) lease ignores this setting, and is exclusive until
     /// [`Guard::downgrade`].

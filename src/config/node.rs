@@ -53,7 +53,7 @@ pub struct NodeConfig {
     /// The operator's guarantee that the server keeps every write across a restart
     /// (`appendonly yes`, `appendfsync always`) and never fails over to a replica. A promoted
     /// replica may lack the latest writes, and the promotion is undetectable once it has restarted.
-    /// So is a restore from a backup: see the guide's chapter on servers. The setting has no effect
+    /// So is a restore from a backup: see the guide's Deployment page. The setting has no effect
     /// with a Sentinel or Redis Cluster URL.
     #[serde(default)]
     pub durable: bool,

@@ -20,12 +20,15 @@ impl Rebalancer {
     /// Moves the cluster to an epoch in which every new fencing token is higher than `above`.
     ///
     /// Call it after a total data loss, with the highest fence that any protected resource has
-    /// stored; see [fencing](crate::guide::fencing). **It cannot be undone.** Locks stay
+    /// stored; see the [guide](crate::guide::operations#raise-the-fencing-tokens). **It cannot be undone.** Locks stay
     /// available, and leases that were granted earlier keep their fences.
     ///
     /// Succeeds only when every member serves such an epoch; a member that lost its data is
     /// readmitted first, and `progress` reports that wait. If the epoch is high enough already,
     /// there is no vote, so the call can be repeated.
+    ///
+    /// A process that retains a lease may hand out its lower fences for up to `retain`, and a
+    /// reader that joins a shared lease gets the fence of that lease.
     ///
     /// # Errors
     /// [`RebalanceError::RaiseRefused`] and [`UnderWay`](RebalanceError::UnderWay): this call

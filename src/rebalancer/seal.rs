@@ -95,6 +95,9 @@ impl Rebalancer {
     /// timeout, the call fails only after the cluster has made no progress for the time set with
     /// [`patience`](Self::patience).
     ///
+    /// The [module documentation](crate::rebalancer#planned-restarts) lists every wait, and the
+    /// limits of the time budget.
+    ///
     /// # Errors
     /// Do not stop the server after any error.
     ///

@@ -132,22 +132,22 @@ impl RouterBuilder {
     }
 
     /// Sets the prefix of each lock's Redis key, by default `ringlock:`. Use `""` to share keys with
-    /// another lock library: see the guide's chapter on [migration](crate::guide::migration).
+    /// another lock library: see the guide's section on [migration](crate::guide::migration).
     pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
         self.config.router.key_prefix = prefix.into();
         self
     }
 
     /// Sets how long the process may keep a released lease for reuse by its next caller. See the
-    /// guide's chapter on [retained leases](crate::guide::retention).
+    /// guide's section on [retained leases](crate::guide::performance#retained-leases).
     pub fn retain(mut self, time: Duration) -> Self {
         self.config.router.retain = time;
         self
     }
 
     /// Enables read locks ([`Acquire::shared`](crate::Acquire::shared)) in a new cluster. An
-    /// existing cluster keeps its stored setting: see the guide's chapter on [kinds of
-    /// locks](crate::guide::kinds).
+    /// existing cluster keeps its stored setting: see the guide's section on [readers and
+    /// writers](crate::guide::locking#readers-and-writers).
     pub fn shared_leases(mut self) -> Self {
         self.config.router.shared_leases = true;
         self
@@ -167,7 +167,7 @@ impl RouterBuilder {
     }
 
     /// Sets whether a server that may have lost locks waits for them to expire. See the guide's
-    /// chapter on [one server](crate::guide::one_server).
+    /// section on [skipping the quarantine](crate::guide::guarantees#skipping-the-quarantine).
     pub fn on_data_loss(mut self, setting: OnDataLoss) -> Self {
         self.config.router.on_data_loss = setting;
         self

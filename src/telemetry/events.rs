@@ -1,5 +1,5 @@
 //! All events reported by `tracing`, in one place, so that targets, names, fields
-//! and levels stay as [`guide::observability`](crate::guide::observability)
+//! and levels stay as [`guide::reference`](crate::guide::reference)
 //! documents them. Without a subscriber nothing is formatted.
 
 use std::fmt::{self, Write};
@@ -506,7 +506,7 @@ mod tests {
 
     #[test]
     fn the_guide_has_every_event_and_no_other() {
-        let chapter = include_str!("../../docs/guide/observability.md");
+        let chapter = include_str!("../../docs/guide/reference.md");
         let rows = chapter
             .lines()
             .filter_map(|line| line.strip_prefix("| `ringlock::"));

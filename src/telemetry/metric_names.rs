@@ -1,5 +1,5 @@
 //! The definitions of all metrics. Registration, descriptions and the table in
-//! [`guide::observability`](crate::guide::observability) all follow this list.
+//! [`guide::reference`](crate::guide::reference) all follow this list.
 
 /// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ const SECONDS: &[f64] = &[
 const REQUESTS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 
 /// Returns the name and recommended buckets of each histogram that routers report. A Prometheus
-/// exporter needs these: see [`guide::observability`](crate::guide::observability).
+/// exporter needs these: see the [guide](crate::guide::operations#monitoring).
 #[cfg(feature = "metrics")]
 pub fn histogram_buckets() -> impl Iterator<Item = (&'static str, &'static [f64])> {
     let histograms = ALL.iter().filter(|metric| metric.kind == Kind::Histogram);
@@ -144,7 +144,7 @@ impl Metric {
 mod tests {
     use super::*;
 
-    const CHAPTER: &str = include_str!("../../docs/guide/observability.md");
+    const CHAPTER: &str = include_str!("../../docs/guide/reference.md");
 
     fn row(metric: &Metric) -> String {
         let kind = format!("{:?}", metric.kind).to_lowercase();

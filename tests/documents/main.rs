@@ -9,6 +9,7 @@
     reason = "a test that cannot go on fails, and tells which commands it ran"
 )]
 
+mod links;
 mod page;
 mod readme;
 mod recipes;
@@ -47,7 +48,7 @@ fn commands(page: &Page) -> String {
     list
 }
 
-/// `RINGLOCK_PAGE` names one chapter, such as `membership`; otherwise all are
+/// `RINGLOCK_PAGE` names one chapter, such as `operations`; otherwise all are
 /// followed, at the same time.
 #[test]
 fn the_guide_is_followed_word_by_word() {

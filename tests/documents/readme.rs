@@ -142,7 +142,7 @@ fn follow(session: &Session, readme: &str) {
     let programs = page.steps.iter().filter(is_program).count();
     let blocks = readme.matches("```rust").count();
     assert_eq!(programs, blocks, "a program names no file to put it into");
-    let tutorial = Page::read(Path::new("docs/guide/five_minutes.md")).unwrap();
+    let tutorial = Page::read(Path::new("docs/guide/getting_started.md")).unwrap();
     let page = page.followed_by(tutorial);
     let result = session.follow(&page);
     println!("{}:\n{}", page.name, crate::commands(&page));

@@ -1,4 +1,4 @@
-//! The code in the guide's chapter on fencing, run by the databases and interpreters that it is
+//! The code in the guide's section on fencing, run by the databases and interpreters that it is
 //! for.
 
 use std::fs;

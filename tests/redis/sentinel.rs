@@ -371,7 +371,7 @@ async fn misconfiguration_is_reported() {
 /// What the guide prints for the configuration of servers is read by a server as printed.
 #[test]
 fn the_guides_settings_are_a_configuration() {
-    let guide = include_str!("../../docs/guide/servers.md");
+    let guide = include_str!("../../docs/guide/deployment.md");
     let table = guide.lines();
     let table = table.skip_while(|line| !line.starts_with("| setting of the server"));
     let cells = table.take_while(|line| line.starts_with('|'));

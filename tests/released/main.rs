@@ -2,7 +2,7 @@
 //! version compiles, reads and runs them.
 //!
 //! A module has the name of the revision that its text was written for. It is never changed
-//! to make it pass. What cannot be kept is in `rewritten`, and in `docs/guide/compatibility.md`
+//! to make it pass. What cannot be kept is in `rewritten`, and in `CHANGELOG.md`
 //! for users. `tests/redis/upgrade.rs` has the stored data.
 
 #![allow(

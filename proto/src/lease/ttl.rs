@@ -42,7 +42,7 @@ pub enum TtlError {
     },
     /// The minimum hold time exceeds `max_ttl`.
     #[error(
-        "at_least = {at_least:?} is above max_ttl = {max:?}: shorten it; to run a job once per period, see \"Once every five minutes\" in the guide's chapter on elections"
+        "at_least = {at_least:?} is above max_ttl = {max:?}: shorten it; to run a job once per period, see \"Once every five minutes\" in the guide's Locking page"
     )]
     MinHoldTooLong {
         /// The minimum hold time that was refused.

@@ -27,6 +27,9 @@ use crate::proto::time::Instant;
 /// the [`outcomes`](Self::outcomes), or await a `Vec<(K, Result<Guard, Error>)>` in the order of
 /// the keys.
 ///
+/// The `Vec` arrives only once the slowest key has its result, and the other keys are locked
+/// all that time. `attempts(1)` skips the keys that are busy.
+///
 /// # Errors
 /// One result per key: the errors of [`Acquire`]; and, without contacting a node,
 /// [`Error::Key`], [`Error::Duplicate`] for a key that occurs earlier in the list,

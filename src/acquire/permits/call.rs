@@ -3,6 +3,17 @@
 //! A caller first tries to take free permits. If too few are free, it waits in the semaphore's
 //! local queue, where one caller at a time asks the nodes and later callers line up behind it.
 //! That caller takes its place among the waiting processes as it would for a lock (`fifo.rs`).
+//!
+//! Processes wait for permits in one queue (U8):
+//! - A process that knows of the queue joins it before an attempt. Otherwise it asks beside the
+//!   attempt, at most every 100 ms, and gives the permits back if there is a queue.
+//! - On a server, every waiter counts as a head if the free permits cover it and all before it.
+//!   A newcomer for which that holds does not join.
+//! - Up to `max_local_handoffs` callers that have waited within one process share its turn,
+//!   until one of them is refused.
+//! - For U4, the key is free once as many permits are as the head needs. Behind a head that
+//!   needs several, a waiter makes no attempt of U5 for 14 s. Each join or refresh removes such
+//!   a head if its process has disconnected.
 
 mod picks;
 

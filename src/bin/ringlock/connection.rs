@@ -173,7 +173,7 @@ fn announcer(
 }
 
 /// The next step after a command has stopped waiting for a bootstrap.
-pub(crate) const RESUME_ADVICE: &str = "run the command again: the wait continues, though after a failover it may start over; if an old primary could not be stopped, first see \"Failovers\" in the guide's chapter on servers";
+pub(crate) const RESUME_ADVICE: &str = "run the command again: the wait continues, though after a failover it may start over; if an old primary could not be stopped, first see \"Failovers\" in the guide's Deployment page";
 
 fn not_ready(remaining: Option<Duration>) -> Failure {
     let Some(left) = remaining.map(span) else {

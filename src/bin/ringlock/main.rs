@@ -7,6 +7,7 @@ mod commands;
 mod config_source;
 mod connection;
 mod followed_keys;
+mod help;
 mod init_policy;
 mod interrupts;
 mod key_text;
@@ -21,7 +22,7 @@ mod version;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use commands::{
     abort, apply, bench, completions, doctor, drain, elect, exec, force, init, locks, man, plan,
     raise_fences, readmit, release, resume, ring, route, seal, serve_status, status, top,
@@ -68,7 +69,6 @@ enum Command {
     Top(top::Options),
     ServeStatus(serve_status::Options),
     Doctor(doctor::Options),
-    #[command(hide = !bench::is_installed())]
     Bench(bench::Options),
     Completions(completions::Options),
     Man(man::Options),
@@ -81,7 +81,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let mut cli = match Cli::try_parse() {
+    let matches = help::with_groups(Cli::command()).try_get_matches();
+    let mut cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => return report_usage_error(&error),
     };

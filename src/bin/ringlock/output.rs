@@ -13,7 +13,8 @@ use serde::Serialize;
 use crate::table::fold;
 
 /// Accompanies the advice to empty a server, because a flush may delete other data.
-pub(crate) const HOW_TO_EMPTY: &str = "if it is shared, see \"Emptying a server\" in the guide";
+pub(crate) const HOW_TO_EMPTY: &str =
+    "if it is shared, see \"Emptying a server\" in the guide's Operations page";
 
 /// The exit status of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

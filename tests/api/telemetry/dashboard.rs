@@ -29,7 +29,7 @@ fn names(query: &str) -> impl Iterator<Item = &str> {
 
 /// Every metric's kind and labels, as documented in the guide.
 fn documented() -> BTreeMap<String, (String, String)> {
-    let chapter = include_str!("../../../docs/guide/observability.md");
+    let chapter = include_str!("../../../docs/guide/reference.md");
     let rows = chapter
         .lines()
         .filter_map(|line| line.strip_prefix("| `ringlock_"));
@@ -82,7 +82,7 @@ fn the_alerts_are_those_of_the_guide_and_ask_for_what_is_documented() {
         let lines = rules.lines().map(str::trim);
         lines.filter_map(move |line| line.strip_prefix(field))
     };
-    let chapter = include_str!("../../../docs/guide/observability.md").lines();
+    let chapter = include_str!("../../../docs/guide/operations.md").lines();
     let rows = chapter.filter_map(|line| line.strip_prefix("| `Ringlock"));
     let described = rows.map(|row| format!("Ringlock{}", row.split('`').next().unwrap()));
     let described: Vec<String> = described.collect();

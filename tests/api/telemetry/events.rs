@@ -199,7 +199,7 @@ fn reported(scene: impl AsyncFnOnce(&Listener)) -> Listener {
 
 /// The guide's table: level and fields by target and event.
 fn documented() -> BTreeMap<(String, String), (String, BTreeSet<String>)> {
-    let chapter = include_str!("../../../docs/guide/observability.md");
+    let chapter = include_str!("../../../docs/guide/reference.md");
     let rows = chapter
         .lines()
         .filter(|line| line.starts_with("| `ringlock::"));

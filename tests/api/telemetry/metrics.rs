@@ -95,7 +95,7 @@ fn recorded(scene: impl AsyncFnOnce(Record)) {
 
 /// The rows of the guide's table: name, kind, labels.
 fn documented() -> Vec<(String, String, String)> {
-    let chapter = include_str!("../../../docs/guide/observability.md");
+    let chapter = include_str!("../../../docs/guide/reference.md");
     let rows = chapter
         .lines()
         .filter(|line| line.starts_with("| `ringlock_"));

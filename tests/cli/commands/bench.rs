@@ -90,15 +90,9 @@ fn the_program_next_to_it_comes_first() {
 }
 
 #[test]
-fn the_help_lists_it_where_it_is_installed() {
-    let installation = Installation::new();
-    let lists_it = || {
-        let help = installation.run(&["--help"]).stdout;
-        help.lines().any(|line| line.starts_with("  bench "))
-    };
-    assert!(!lists_it());
-    install(installation.path.path(), 0);
-    assert!(lists_it());
+fn the_help_lists_it_even_if_it_is_not_installed() {
+    let help = Installation::new().run(&["--help"]).stdout;
+    assert!(help.contains("\n  bench "), "{help}");
 }
 
 #[test]

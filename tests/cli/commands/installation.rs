@@ -8,8 +8,11 @@ use crate::support::testbed::Testbed;
 /// The commands that the help lists.
 fn commands(testbed: &Testbed) -> Vec<String> {
     let help = testbed.run(&["--help"]).stdout;
-    let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let lines = lines.take_while(|line| !line.is_empty());
+    let lines = help
+        .lines()
+        .skip_while(|line| *line != "Everyday commands:")
+        .skip(1);
+    let lines = lines.take_while(|line| *line != "Options:");
     // What is indented further continues a description.
     let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     let names: Vec<String> = names.filter(|it| !it.is_empty()).map(Into::into).collect();
@@ -19,7 +22,7 @@ fn commands(testbed: &Testbed) -> Vec<String> {
 
 #[test]
 fn the_guide_has_every_command() {
-    let chapter = include_str!("../../../docs/guide/program.md");
+    let chapter = include_str!("../../../docs/guide/reference.md");
     let rows = chapter
         .lines()
         .skip_while(|line| !line.contains("`ringlock …`"));
@@ -34,16 +37,29 @@ fn the_guide_has_every_command() {
             .step_by(2);
         names.map(|name| name.split(' ').next().unwrap().to_owned())
     });
-    let mut commands: BTreeSet<String> = commands(&Testbed::from_servers(Vec::new(), 1))
+    let commands: BTreeSet<String> = commands(&Testbed::from_servers(Vec::new(), 1))
         .into_iter()
         .collect();
-    commands.remove("help");
-    // The help has it only where it is installed.
-    commands.insert("bench".to_owned());
+
     assert_eq!(named.collect::<BTreeSet<_>>(), commands);
 }
 
 #[test]
+fn the_example_in_the_help_runs() {
+    let testbed = Testbed::short(1, 1, 1);
+    let help = testbed.run(&["--help"]).stdout;
+    let example = help
+        .lines()
+        .skip_while(|line| *line != "Example:")
+        .nth(1)
+        .unwrap();
+    let (before, after) = example.split_once("redis://127.0.0.1:6379").unwrap();
+    let run = testbed.shell(&format!("{before}'{}'{after}", testbed.urls()[0]));
+    assert_eq!((run.code, &*run.stdout), (0, "locked\n"), "{run:?}");
+}
+
+#[test]
+#[cfg(all(feature = "metrics", feature = "tls"))]
 fn the_version_names_the_features() {
     let testbed = Testbed::from_servers(Vec::new(), 1);
     let version = env!("CARGO_PKG_VERSION");

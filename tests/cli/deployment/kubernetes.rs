@@ -63,7 +63,7 @@ fn the_grace_period_covers_every_queued_seal() {
     assert!(timeout >= pods * (RESTART_SECONDS + max_ttl));
     assert!(grace >= timeout + SHUTDOWN_SECONDS);
 
-    let guide = include_str!("../../../docs/guide/kubernetes.md");
+    let guide = include_str!("../../../examples/kubernetes/README.md");
     for calculation in [
         format!("{pods} × ({RESTART_SECONDS} s + {max_ttl} s) = {timeout} s"),
         format!("{timeout} s + {SHUTDOWN_SECONDS} s = {grace} s"),

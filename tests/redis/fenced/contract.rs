@@ -345,7 +345,7 @@ fn the_permissions_that_12706fe_named_still_work() {
 
 #[test]
 fn the_permissions_in_the_guide_allow_its_example() {
-    let guide = include_str!("../../../docs/guide/fencing.md");
+    let guide = include_str!("../../../src/redis/details.md");
     let (_, rules) = guide.split_once("ACL SETUSER app").unwrap();
     let (rules, _) = rules.split_once("```").unwrap();
     for edition in Edition::configured() {

@@ -1,4 +1,4 @@
-//! The users of a server, as the guide's chapter on servers defines them.
+//! The users of a server, as the guide's Deployment page defines them.
 
 /// The password of the least-privileged user.
 pub(crate) const RESTRICTED_PASSWORD: &str = "least";
@@ -37,7 +37,7 @@ pub fn sharing_rights() -> Vec<String> {
 
 /// The permissions that the guide adds for a setting.
 fn rights_for(setting: &str) -> Vec<String> {
-    let guide = include_str!("../../../docs/guide/servers.md");
+    let guide = include_str!("../../../docs/guide/reference.md");
     let mut lines = guide.lines();
     let start = format!("| `{setting}` | `ACL SETUSER ringlock ");
     let line = lines.find_map(|line| line.strip_prefix(&*start));
@@ -52,7 +52,7 @@ fn rights_for(setting: &str) -> Vec<String> {
 
 /// Returns the guide's ACL lines, each starting at the user name.
 fn guides_rules() -> Vec<Vec<String>> {
-    let guide = include_str!("../../../docs/guide/servers.md");
+    let guide = include_str!("../../../docs/guide/reference.md");
     let lines = guide.lines();
     lines
         .filter_map(|line| line.strip_prefix("ACL SETUSER "))

@@ -193,7 +193,7 @@ impl fmt::Display for Conflict {
                     "node {node} has a view with other members, which may still grant locks: {members}; if \
                      those are the current nodes, use a configuration file that lists exactly them, and restart \
                      any router that reports this; otherwise, or if the error remains, follow \"Two clusters\" in \
-                     the guide's chapter on changing the nodes",
+                     the guide's Operations page",
                     node = escaped(node),
                     members = escaped(&members.join(", ")),
                 )

@@ -14,7 +14,7 @@ use super::{ClusterSnapshot, Inspection, ServerReport};
 use crate::output::{printable, span};
 
 /// Replaces other advice in a split brain, because the view that is shown may be the accidental one.
-pub(crate) const SPLIT_ADVICE: &str = "the servers belong to more than one cluster: before you change any server or file, follow \"Two clusters\" in the guide's chapter on changing the nodes";
+pub(crate) const SPLIT_ADVICE: &str = "the servers belong to more than one cluster: before you change any server or file, follow \"Two clusters\" in the guide's Operations page";
 
 impl ClusterSnapshot<'_> {
     /// Returns the first server that is a member of another cluster.

@@ -362,7 +362,7 @@ fn non_member(
         NodeState::Serving(view) => format!(
             "it is not a member of the cluster, and serves view {view}: once no configuration lists it, empty it before any other use ({HOW_TO_EMPTY}); if a force has abandoned it, stop it now, or a key can have two holders"
         ),
-        _ => "it is not a member of the cluster: if it is new, it joins when you apply a `ringlock plan` that adds it; if it has left, remove it from the configuration; otherwise follow \"Two clusters\" in the guide's chapter on changing the nodes".into(),
+        _ => "it is not a member of the cluster: if it is new, it joins when you apply a `ringlock plan` that adds it; if it has left, remove it from the configuration; otherwise follow \"Two clusters\" in the guide's Operations page".into(),
     }
 }
 

@@ -82,11 +82,6 @@ fn installed() -> Option<PathBuf> {
         .find(|program| program.is_file())
 }
 
-/// The help lists the command only where it works.
-pub(crate) fn is_installed() -> bool {
-    installed().is_some()
-}
-
 fn become_program(arguments: &[OsString]) -> Result<Infallible, Failure> {
     let Some(program) = installed() else {
         let message = format!("{PROGRAM} is neither next to this program nor in PATH");

@@ -2,6 +2,23 @@
 //!
 //! Sentinel leaves an old primary running for some seconds before it makes it a replica, and
 //! clients with open connections go on using it.
+//!
+//! The search is best effort (D14):
+//! - T9 runs only in a process that may bootstrap, and needs `SENTINEL MASTER` and `SENTINEL
+//!   REPLICAS`. `SENTINEL RESET` and `replica-announced no` hide a server from it.
+//! - T9 misses a server that no sentinel lists within one second and among 256 servers, or that
+//!   reports its role to no check within 0.8 s (including the connect and login) before it is
+//!   demoted. An error does not count as a reply, except that of the client limit, which a
+//!   server does not send over TLS.
+//! - Checks run one at a time. A server that stops replying adds up to 1 s for each request,
+//!   and 3 s for a handshake. A silent sentinel adds 0.25 s once another has listed a replica,
+//!   and otherwise up to 2 s.
+//! - Before the finishing process's first check, and for gaps of over 5 s, T9 relies on a
+//!   sentinel that saw the server as a primary until it stopped serving, and whose clock was
+//!   not stepped forward.
+//! - T9 finds nothing if neither the configuration nor a stored view names the sentinels.
+//! - T9 also misses a server that the first sentinel to reply still names as the primary. Such
+//!   a sentinel can lead a process to bootstrap a stopped server again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

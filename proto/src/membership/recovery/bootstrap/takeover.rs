@@ -1,4 +1,19 @@
 //! When a process follows the leader of a bootstrap, and when it takes over (T7).
+//!
+//! A follower takes over:
+//! - Immediately, if the leader's record requires less than it knows to be necessary. A process
+//!   with only URLs ignores the wait in this comparison. A leader of an earlier version (D16)
+//!   has no record. Once every member has been quarantined for `max_ttl`, it gets 0.5 to 1 s
+//!   plus six round trips from the last change of a member to send its view.
+//! - After 0.5 to 1 s, if a member has no quarantine or an outdated record (T5).
+//! - If the leader has not sent its view 0.5 to 1 s after the wait, the last takeover, and the
+//!   last change of a member. These delays double with each takeover that the process sees, and
+//!   the first two also grow with round trips above 25 ms, up to a factor of 16 in all. Those
+//!   two count by the members' clocks: a takeover appends `+MS`, the age of the quarantine, to
+//!   RANDOM (T2) on the first member. Such a late takeover begins at the member that adopts the
+//!   view first. Otherwise each process could win some members, and the wait would repeat.
+//! - Three times later than that if it knows less than the records, so that the view gets the
+//!   topology that running processes remember.
 
 use std::time::Duration;
 

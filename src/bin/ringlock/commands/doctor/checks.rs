@@ -129,18 +129,18 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
             Ok(()) => match seen.lock_denial.as_ref().filter(|_| has_key_prefix) {
                 None => report.ok("writes", Some(name), "the server accepts ringlock's writes"),
                 Some(denial) => {
-                    let remedy = "allow the user the commands and key patterns that the guide lists under servers";
+                    let remedy = "allow the user the commands and key patterns under \"ACL permissions\" in the guide's Reference page";
                     report.fail("writes", Some(name), denial.to_string(), remedy);
                 }
             },
             Err(error)
                 if error.kind() == NodeErrorKind::NotReady && names_redis_cluster(&address) =>
             {
-                let remedy = "wait until the Redis Cluster serves the slot; before you cancel or repair a migration, see \"Redis Cluster\" in the guide's chapter on servers";
+                let remedy = "wait until the Redis Cluster serves the slot; before you cancel or repair a migration, see \"Redis Cluster\" in the guide's Deployment page";
                 report.fail("writes", Some(name), error.to_string(), remedy);
             }
             Err(error) => {
-                let remedy = "let the server accept writes, and allow the user the commands that the guide lists under servers";
+                let remedy = "let the server accept writes, and allow the user the commands under \"ACL permissions\" in the guide's Reference page";
                 report.fail("writes", Some(name), error.to_string(), remedy);
             }
         }
@@ -191,7 +191,7 @@ fn is_reached(server_report: &ServerReport<'_>, is_member: bool, report: &mut Re
             report.fail("credentials", name, error.to_string(), remedy);
         }
         NodeErrorKind::Unsuitable => {
-            let remedy = "correct that, or use another server: the guide's chapter on servers lists the supported ones";
+            let remedy = "correct that, or use another server: the guide's Deployment page lists the supported ones";
             report.fail("reachable", name, error.to_string(), remedy);
         }
         NodeErrorKind::NotReady | NodeErrorKind::Overloaded => {
@@ -224,7 +224,7 @@ fn identity(name: &str, seen: &Inspection<'_>, report: &mut Report) {
             "version" => "install a newer server",
             "mode" => "correct the node's url, or use another server",
             "role" => {
-                "if the url has a DNS name or virtual IP, keep it and move that to the primary; otherwise use the primary's url, and for a member follow \"Changed addresses\" in the guide's chapter on changing the nodes"
+                "if the url has a DNS name or virtual IP, keep it and move that to the primary; otherwise use the primary's url, and for a member follow \"Changed addresses\" in the guide's Operations page"
             }
             _ => {
                 "CONFIG SET maxmemory-policy noeviction (or volatile-lru), and the same in the server's configuration"

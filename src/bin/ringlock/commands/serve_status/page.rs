@@ -130,7 +130,7 @@ fn change_section(change: &Change) -> Markup {
     }
 }
 
-/// Renders the ring with each node's arcs in its color, faded if the node is not serving.
+/// Renders the ring with each node's arcs in its color, or in gray if the node is not serving.
 fn ring(overview: &Overview) -> Markup {
     let Some(view) = &overview.served else {
         return html! {};
@@ -140,6 +140,11 @@ fn ring(overview: &Overview) -> Markup {
         nodes.any(|node| node.load.node == name && !node.state.serves())
     };
     let ring = view.ring();
+    let out = ring
+        .members()
+        .iter()
+        .filter(|member| is_out(member.name()))
+        .count();
     let outlines = ring.members().iter().zip(outlines(ring)).enumerate();
     html! {
         svg #ring viewBox=(format!("0 0 {0} {0}", 2.0 * CENTER)) role="img" aria-label="the ring: the arcs of each node" {
@@ -149,7 +154,11 @@ fn ring(overview: &Overview) -> Markup {
                 }
             }
             text x=(CENTER) y=(CENTER) { (ring.len()) " nodes" }
-            text.minor x=(CENTER) y=(CENTER + 40.0) { (ring.segments()) " points" }
+            @if out > 0 {
+                text.minor.bad x=(CENTER) y=(CENTER + 40.0) { (out) " not serving" }
+            } @else {
+                text.minor x=(CENTER) y=(CENTER + 40.0) { (ring.segments()) " points" }
+            }
         }
     }
 }
@@ -176,7 +185,7 @@ fn nodes_table(overview: &Overview) -> Markup {
                 th.number.minor { "cpu" }
             } }
             tbody { @for node in &overview.nodes {
-                tr {
+                tr.out[!node.state.serves()].down[class(node.state) == "bad"] {
                     th scope="row" title=(node.address) {
                         @if let Some(color) = swatch(node) {
                             svg.swatch viewBox="0 0 1 1" aria-hidden="true" { rect width="1" height="1" fill=(color) {} }
