@@ -17,7 +17,7 @@ use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeStatus, Reply, Request};
 use ringlock_proto::time::Instant;
 
-use crate::engine::cluster::{earlier_view, home, home_of, member, name, nodes};
+use crate::engine::cluster::{earlier_view, home, home_of, member, name};
 use crate::engine::cow::Shared;
 use crate::engine::faults::{self, ask};
 use crate::engine::properties::{Claim, Seen};

@@ -3,7 +3,7 @@
 
 use crate::engine::check::each_holds;
 use crate::engine::properties::{Claim, Seen};
-use crate::engine::scenario::{Loss, Scenario, SecondAddress, Source, at};
+use crate::engine::scenario::{Loss, Scenario, SecondAddress, Source};
 use crate::scenarios::deployments::FAILOVER_OF_ONE;
 
 /// A file has an outdated address for one of two nodes, and an empty server runs there.

@@ -1,7 +1,6 @@
 //! Scenarios in which every claim must hold.
 
 use ringlock_proto::membership::data_loss::OnDataLoss;
-use stateright::{Checker, Model};
 
 use crate::engine::check::each_holds;
 use crate::engine::properties::{Claim, Seen};

@@ -322,11 +322,6 @@ impl Bench {
     }
 }
 
-fn seed() -> u64 {
-    let seed = seed();
-    seed
-}
-
 fn cuts(polls: usize, random: &mut StdRng) -> [Cut; 3] {
     let pause = Duration::from_micros(random.random_range(50..2_000));
     [

@@ -3,8 +3,8 @@
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisCluster, RedisServer};
 
-use crate::recovery::refusing_servers;
 use crate::support::operator::succeed;
+use crate::support::servers;
 use crate::support::testbed::{Testbed, until};
 
 #[test]
@@ -197,8 +197,8 @@ fn the_proposal_for_one_primary_lists_its_replica() {
         RedisServer::start_in_cluster_mode(Edition::System, &["--repl-diskless-sync-delay", "0"])
     };
     let ((primary, port, bus), (replica, replica_port, _)) = (start(), start());
-    refusing::run(&primary, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
-    refusing::run(
+    servers::run(&primary, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    servers::run(
         &replica,
         &[
             "CLUSTER",

@@ -1,7 +1,7 @@
 //! A server changes between `plan` and `apply`.
 
-use crate::recovery::refusing_servers;
 use crate::support::operator::{assert_refused, succeed};
+use crate::support::servers;
 use crate::support::testbed::{SHORT, Testbed};
 
 #[test]
@@ -62,11 +62,11 @@ fn a_server_that_cannot_take_locks_does_not_join() {
     let plan = format!("ringlock plan add b --url {url} --out plan.json");
     succeed(&testbed, &plan);
 
-    refusing::run(joining, &["CONFIG", "SET", "maxmemory", "1"]);
+    servers::run(joining, &["CONFIG", "SET", "maxmemory", "1"]);
     assert_refused(&testbed, "b answers, but refuses");
-    refusing::run(joining, &["CONFIG", "SET", "maxmemory", "0"]);
+    servers::run(joining, &["CONFIG", "SET", "maxmemory", "0"]);
 
-    refusing::run(
+    servers::run(
         joining,
         &["ACL", "SETUSER", "default", "resetkeys", "~ringlock!*"],
     );
@@ -77,6 +77,6 @@ fn a_server_that_cannot_take_locks_does_not_join() {
         "{run:?}"
     );
 
-    refusing::run(joining, &["ACL", "SETUSER", "default", "allkeys"]);
+    servers::run(joining, &["ACL", "SETUSER", "default", "allkeys"]);
     succeed(&testbed, "ringlock apply plan.json");
 }

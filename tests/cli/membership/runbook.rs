@@ -1,6 +1,5 @@
 //! Changes of membership, as in the runbook.
 
-use std::io::{BufRead, Read};
 use std::time::{Duration, Instant};
 
 use ringlock_test_support::RedisServer;

@@ -3,10 +3,8 @@
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisServer, least_user};
 
-use crate::recovery::refusing_servers;
-use crate::support::operator::assert_refused;
-use crate::support::operator::{change, succeed};
-use crate::support::servers::{fill, require_replicas};
+use crate::support::operator::{assert_refused, change, succeed};
+use crate::support::servers::{self, fill, require_replicas};
 use crate::support::testbed::{JOINT, Job, Testbed};
 
 const LONGER: &str = "max_ttl = \"3s\"\nview_lease = \"300ms\"";
@@ -100,11 +98,11 @@ fn a_plan_refuses_a_server_that_denies_any_required_command() {
     let commands = rules.iter().filter_map(|rule| rule.strip_prefix('+'));
     for command in commands.filter(|it| !["select", "client|tracking"].contains(it)) {
         let denial = ["ACL", "SETUSER", "default", "+@all", &format!("-{command}")];
-        refusing::run(&testbed.servers[1], &denial);
+        servers::run(&testbed.servers[1], &denial);
         let run = testbed.run(&plan);
         assert_eq!(run.code, 3, "{command}: {run:?}");
     }
-    refusing::run(&testbed.servers[1], &["ACL", "SETUSER", "default", "+@all"]);
+    servers::run(&testbed.servers[1], &["ACL", "SETUSER", "default", "+@all"]);
     assert_eq!(testbed.run(&plan).code, 0);
 }
 
@@ -112,13 +110,13 @@ fn a_plan_refuses_a_server_that_denies_any_required_command() {
 fn a_plan_refuses_an_evicting_server_until_it_has_room() {
     let testbed = Testbed::short(2, 1, 1);
     let (joining, value) = (&testbed.servers[1], "x".repeat(100_000));
-    refusing::run(
+    servers::run(
         joining,
         &["CONFIG", "SET", "maxmemory-policy", "volatile-lru"],
     );
-    refusing::run(joining, &["CONFIG", "SET", "maxmemory", "10mb"]);
+    servers::run(joining, &["CONFIG", "SET", "maxmemory", "10mb"]);
     for key in 0..150 {
-        refusing::run(joining, &["SET", &key.to_string(), &value, "EX", "600"]);
+        servers::run(joining, &["SET", &key.to_string(), &value, "EX", "600"]);
     }
     let plan = ["plan", "add", "b", "--url", &testbed.urls()[1]];
     let run = testbed.run(&plan);
@@ -127,7 +125,7 @@ fn a_plan_refuses_an_evicting_server_until_it_has_room() {
         "{run:?}"
     );
 
-    refusing::run(joining, &["CONFIG", "SET", "maxmemory", "100mb"]);
+    servers::run(joining, &["CONFIG", "SET", "maxmemory", "100mb"]);
     let run = testbed.run(&plan);
     assert!(
         run.code == 0 && run.stderr.contains("has evicted"),

@@ -7,13 +7,9 @@ use ringlock::{Config, Router};
 use ringlock_test_support::proxy::Proxy;
 use ringlock_test_support::{RedisServer, ms, wait_until};
 
-use crate::recovery::refusing_servers;
 use crate::support::operator::succeed;
-use crate::support::servers::fill;
-use crate::support::servers::record;
-use crate::support::servers::require_replicas;
-use crate::support::testbed::SHORT;
-use crate::support::testbed::{Testbed, until};
+use crate::support::servers::{self, fill, record, require_replicas};
+use crate::support::testbed::{SHORT, Testbed, until};
 
 #[test]
 fn a_full_survivor_does_not_block_a_bootstrap() {
@@ -102,13 +98,13 @@ async fn a_follower_quarantines_a_changed_member_when_its_leader_has_died() {
     for change in CHANGES {
         // Another process takes the lead, and dies.
         let nonce = record(first).unwrap().to_nonce("leader");
-        refusing::run(first, &["HSET", "ringlock!m", "nonce", &nonce]);
+        servers::run(first, &["HSET", "ringlock!m", "nonce", &nonce]);
         // The router reads the new nonce and then the history, in three scripts.
         let before = first.call_count("evalsha");
         until("the router follows", || {
             first.call_count("evalsha") > before + 3
         });
-        refusing::run(last, change);
+        servers::run(last, change);
         until(&format!("c is quarantined again after {change:?}"), || {
             shows_cluster(last)
         });
@@ -126,7 +122,7 @@ async fn assert_member_is_quarantined_after(change: &[&str]) {
         testbed.servers.iter().all(|it| record(it).is_some())
     });
     testbed.servers[0].kill();
-    refusing::run(&testbed.servers[1], change);
+    servers::run(&testbed.servers[1], change);
     until(&format!("b is quarantined again after {change:?}"), || {
         record(&testbed.servers[1]).is_some_and(|it| it.requirements.members == 3)
     });

@@ -7,11 +7,10 @@ use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use rustix::process::Signal;
 
-use crate::support::operator::FORCE;
-use crate::support::operator::{bootstrap_b, change, succeed};
+use crate::support::operator::{FORCE, bootstrap_b, change, succeed};
 use crate::support::paused_router::PausedRouter;
 use crate::support::servers::{lose_stamp, save, until_quarantined};
-use crate::support::testbed::{SHORT, TOKEN, Testbed, until};
+use crate::support::testbed::{SHORT, TOKEN, Testbed};
 
 /// Five servers behind proxies. The cluster starts on a, b and c.
 struct Deployment {

@@ -6,10 +6,9 @@ use ringlock_test_support::shim::{self, Shim};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::membership::runbook;
 use crate::support::operator::{bootstrap_b, change, succeed};
 use crate::support::servers::save;
-use crate::support::testbed::{Job, Run, SHORT, Testbed, WAIT, until};
+use crate::support::testbed::{self, Job, Run, SHORT, Testbed, WAIT, until};
 
 /// Saves the only node, and then grows the cluster to three replicas. The file still names one.
 fn grown(times: &str) -> Testbed {
@@ -25,7 +24,7 @@ fn grown(times: &str) -> Testbed {
 }
 
 fn states(status: &Value) -> Vec<&str> {
-    let nodes = membership::states(status).into_iter();
+    let nodes = testbed::states(status).into_iter();
     nodes.map(|(_, state)| state).collect()
 }
 

@@ -1,7 +1,5 @@
 //! `exec` at a terminal, under a shell with job control.
 
-use std::io::{Read, Write};
-
 use rustix::process::{Pid, test_kill_process};
 
 use crate::support::terminal::{Terminal, pid};

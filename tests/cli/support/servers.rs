@@ -3,7 +3,6 @@
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock_test_support::RedisServer;
 
-use crate::recovery::refusing_servers;
 use crate::support::testbed::until;
 
 pub(crate) fn run(server: &RedisServer, command: &[&str]) {
@@ -54,7 +53,7 @@ pub(crate) fn record(server: &RedisServer) -> Option<QuarantineRecord> {
 }
 
 pub(crate) fn fill(server: &RedisServer) {
-    refusing::run(server, &["CONFIG", "SET", "maxmemory", "1"]);
+    run(server, &["CONFIG", "SET", "maxmemory", "1"]);
 }
 
 pub(crate) fn until_quarantined(server: &RedisServer) {

@@ -81,12 +81,15 @@ impl Sentinel {
         connection
     }
 
+    /// What it knows of each replica.
+    pub fn replicas(&self) -> Vec<HashMap<String, String>> {
+        self.query("REPLICAS").expect("its replicas")
+    }
+
     /// Waits until it knows a replica that it can promote.
     pub fn wait_for_replica(&self) {
         wait_until(STEP_TIMEOUT, "Sentinel knows the replica", || {
-            let replicas: Vec<HashMap<String, String>> =
-                self.query("REPLICAS").expect("its replicas");
-            replicas
+            self.replicas()
                 .iter()
                 .any(|replica| replica["flags"] == "slave" && replica["master-link-status"] == "ok")
         });

@@ -13,7 +13,7 @@ use crate::testbed::ServerSite;
 
 /// How a node's replica is promoted.
 enum Promotion<'a> {
-    Sentinel(&'a Sentinel),
+    Sentinel(&'a MonitoredReplica),
     /// As with DNS or a virtual IP: only new connections reach this replica.
     Address(Box<Standby>),
 }
