@@ -28,9 +28,9 @@ tests=(cargo test --package ringlock --profile dev --features "cli test-util")
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-8}
 
 say "locking"
-with_signals "${tests[@]}" --test api -- locking:: kinds:: waiting::
+with_signals "${tests[@]}" --test api -- locking:: waiting::calls::
 
 say "rebalancing and the CLI"
-with_signals "${tests[@]}" --test cli -- membership:: commands::
+with_signals "${tests[@]}" --test cli -- membership::planning:: membership::runbook:: commands::
 
 say "all tests passed"

@@ -102,7 +102,12 @@ struct Source {
 
 impl Source {
     fn parse(path: &str, text: &str) -> Self {
-        let under = path.split("src/").last().unwrap().trim_end_matches(".rs");
+        let under = path
+            .split("src/")
+            .last()
+            .unwrap()
+            .trim_start_matches("proto/model/")
+            .trim_end_matches(".rs");
         let mut module: Segments = under.split('/').map(String::from).collect();
         module.retain(|part| part != "lib");
         let file: File = syn::parse_file(text).unwrap_or_else(|error| panic!("{path}: {error}"));

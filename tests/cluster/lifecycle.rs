@@ -953,6 +953,10 @@ async fn a_node_that_refuses_its_first_view_is_reported_with_its_reason() {
             (&no_writes, &["permission", "can't run"]),
         ];
         for (server, reasons) in nodes {
+            if reasons == ["NOREPLICAS"] && !edition.enforces_min_replicas() {
+                continue;
+            }
+
             let builder = Router::builder().init(Init::Now).node("a", fine.url());
             let builder = builder.node("b", server.url());
             let builder = builder.configure(|config| config.router.connect_timeout = ms(400));

@@ -177,6 +177,10 @@ fn a_server_that_accepts_no_writes_says_why() {
             ("maxmemory", "OOM"),
             ("min-replicas-to-write", "NOREPLICAS"),
         ] {
+            if code == "NOREPLICAS" && !edition.enforces_min_replicas() {
+                continue;
+            }
+
             let mut set = |value| {
                 let mut set = cmd("CONFIG");
                 set.arg(&["SET", setting, value]).exec(&mut client).unwrap();

@@ -216,6 +216,10 @@ fn assert_reported(at: &str, answer: Answer, case: &Case) -> NodeError {
 async fn refusals_are_reported_by_what_they_mean() {
     for edition in Edition::configured() {
         for case in cases() {
+            if case.name == "NOREPLICAS" && !edition.enforces_min_replicas() {
+                continue;
+            }
+
             for encoding in ENCODINGS {
                 let at = format!("{edition:?} {encoding:?} {}", case.name);
                 let (server, url) = start(edition);
@@ -269,6 +273,10 @@ async fn refusals_are_reported_by_what_they_mean() {
 #[tokio::test]
 async fn a_server_that_rejects_writes_rejects_a_short_extend_too() {
     for edition in Edition::configured() {
+        if !edition.enforces_min_replicas() {
+            continue;
+        }
+
         let (server, url) = start(edition);
         let node = serving(&url, RedisOptions::default()).await;
         ask(&node, extend("held", 1), LONG).await.unwrap();

@@ -16,8 +16,6 @@ use crate::cluster::nodes::ViewNodes;
 use crate::lease::closing::outstanding::Outstanding;
 use crate::lease::lifecycle::confirmation::Confirmation;
 use crate::lease::lifecycle::ending::LapseTimer;
-use crate::lease::lifecycle::owner_attempt::{self, ATTEMPT};
-use crate::lease::lifecycle::release;
 use crate::lease::lifecycle::renewal_queue::RenewalSlot;
 use crate::lease::state::{Lease, Phase};
 use crate::node::{ReplyTo, Sink};
@@ -282,17 +280,6 @@ impl Drop for OperationFuture {
             std::mem::forget(Arc::clone(operation));
         } else if !self.is_over {
             operation.feed(clock::now(), Event::Abandoned);
-        }
-    }
-}
-
-/// A lease receives some replies directly: those to a single-node attempt, and those to a release.
-impl Sink for Lease {
-    fn accept(self: Arc<Self>, ticket: u32, answer: Answer) {
-        let from = NodeIndex::new(ticket as u16);
-        match ticket & ATTEMPT {
-            0 => release::answered(&self, from, answer),
-            _ => owner_attempt::answered(&self, from, answer),
         }
     }
 }

@@ -10,6 +10,7 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::lease::lifecycle::operation::{Operation, OperationFuture};
+use crate::lease::lifecycle::release;
 use crate::lease::state::{AttemptProgress, Lease, Phase};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
@@ -22,7 +23,7 @@ use crate::proto::time::Instant;
 use crate::runtime::task::keep_waker;
 
 /// A ticket flag that distinguishes the reply to an attempt from the reply to a release.
-pub(crate) const ATTEMPT: u32 = 1 << 16;
+const ATTEMPT: u32 = 1 << 16;
 
 /// The future of an attempt. Dropping it abandons the attempt, and releases any entries that it may
 /// have created.
@@ -142,7 +143,7 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
 }
 
 /// Handles the owner's reply, which may arrive after the caller has given up.
-pub(crate) fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
+fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let (at, now) = (&lease.view_nodes, clock::now());
     let (t0, (ttl, fences)) = lease.read(|lease_state| {
         (
@@ -195,5 +196,16 @@ fn abandon(lease: &Arc<Lease>, now: Instant) {
     drop(state);
     if is_owed {
         lease.release(now);
+    }
+}
+
+/// A lease receives some replies directly: those to a single-node attempt, and those to a release.
+impl Sink for Lease {
+    fn accept(self: Arc<Self>, ticket: u32, answer: Answer) {
+        let from = NodeIndex::new(ticket as u16);
+        match ticket & ATTEMPT {
+            0 => release::answered(&self, from, answer),
+            _ => answered(&self, from, answer),
+        }
     }
 }

@@ -585,17 +585,17 @@ async fn a_lost_lease_loses_the_set() {
     }
 }
 
-#[cfg_attr(feature = "test-util", tokio::test(start_paused = true))]
-#[cfg_attr(not(feature = "test-util"), tokio::test)]
+#[cfg(feature = "test-util")]
+#[tokio::test(start_paused = true)]
 async fn a_set_is_over_when_its_first_lease_is() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(1).await;
     let guards = router.acquire_all(names(50)).ttl(BRIEF_TTL).await.unwrap();
-    let end = guards.valid_until();
+    let end = tokio::time::Instant::now() + guards.remaining();
     let (key, loss) = timeout(TEST_TIMEOUT, guards.lost()).await.expect("the end");
     assert_eq!(loss, Loss::Expired);
     assert!(
-        ringlock_test_support::node::now() >= end,
+        tokio::time::Instant::now() >= end,
         "{key} was signalled too early"
     );
     assert_eq!(guards.remaining(), Duration::ZERO);

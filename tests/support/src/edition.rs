@@ -1,5 +1,7 @@
 //! The servers that tests run on, by version.
 
+use std::process::Command;
+
 /// A server product and version. `scripts/check.sh` installs all of them, and names each in an
 /// environment variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +40,16 @@ impl Edition {
             None if self == Self::System => "redis-server".into(),
             None => panic!("{} is not set: run scripts/check.sh tests", self.variable()),
         }
+    }
+
+    /// Returns false before Redis 6.2.7, whose scripts ignore `min-replicas-to-write`.
+    pub fn enforces_min_replicas(self) -> bool {
+        let output = Command::new(self.program())
+            .arg("--version")
+            .output()
+            .expect("a server");
+        let version = String::from_utf8_lossy(&output.stdout);
+        !(0..7).any(|patch| version.contains(&format!(" v=6.2.{patch} ")))
     }
 
     fn configured_program(self) -> Option<String> {
