@@ -19,6 +19,8 @@ const MIN_UNLIMITED_GAIN: f64 = 1.2;
 /// How far the busiest server may be from its quota, and a speedup above its bound.
 const TOLERANCE: f64 = 0.05;
 
+const ABOVE_BOUND: &str = "above its bound";
+
 /// Throughput by cluster size and mode.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Scale {
@@ -105,9 +107,7 @@ impl Scale {
         let is_impossible = self.method == Method::Measured
             && baseline.defect().is_none()
             && speedup * point.busiest_share > 1.0 + TOLERANCE;
-        point
-            .defect()
-            .or(is_impossible.then_some("above its bound"))
+        point.defect().or(is_impossible.then_some(ABOVE_BOUND))
     }
 
     /// Returns the points of each mode.
@@ -174,21 +174,22 @@ impl Scale {
 
     /// Returns a warning if any point failed its check.
     pub(super) fn warning(&self) -> Option<String> {
-        let invalid = self
+        let defects: Vec<_> = self
             .points
             .iter()
             .filter_map(|point| self.defect(point))
-            .count();
+            .collect();
+        let first = *defects.first()?;
         let advice = match self.method {
+            Method::Measured if first == ABOVE_BOUND => "Repeat the scene with more --rounds.",
             Method::Measured => "Use a release build on an idle machine, or lower --server-cpu.",
             Method::Derived => "Calls failed, or the servers report no CPU time.",
         };
-        (invalid > 0).then(|| {
-            format!(
-                "{invalid} of {} scale points are invalid and have no ratio. {advice}",
-                self.points.len()
-            )
-        })
+        Some(format!(
+            "{} of {} scale points are invalid and have no ratio (the first: {first}). {advice}",
+            defects.len(),
+            self.points.len()
+        ))
     }
 
     pub(super) fn table(&self) -> Table {
