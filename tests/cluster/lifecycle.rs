@@ -70,12 +70,12 @@ async fn acquire_until<T>(
     router: &Router,
     key: &str,
     what: &str,
-    mut hoped: impl FnMut(Result<Guard, Error>) -> Result<T, String>,
+    mut check: impl FnMut(Result<Guard, Error>) -> Result<T, String>,
 ) -> T {
     let begun = Instant::now();
     loop {
         let outcome = router.try_acquire(key).await;
-        let last = match hoped(outcome) {
+        let last = match check(outcome) {
             Ok(found) => return found,
             Err(last) => last,
         };

@@ -24,16 +24,14 @@ esac
 exec "$REAL_CARGO" "$@"
 "#;
 
-/// That profile as the tests have it, so that dependencies are built once; ring and
-/// protocol are optimised there.
-const PROFILE: &str = r#"
+/// That profile as the workspace has it, so that dependencies are built once.
+const PROFILE: &str = "
 [profile.dev]
-debug = "line-tables-only"
-[profile.dev.package]
-"*" = { debug = false }
-ringlock-proto = { opt-level = 0 }
-ringlock-ring = { opt-level = 0 }
-"#;
+debug = false
+debug-assertions = false
+overflow-checks = true
+codegen-units = 4
+";
 
 /// Makes the clone a repository, whose commit depends on nothing but its files.
 const COMMIT: &str = "\

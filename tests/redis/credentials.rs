@@ -13,7 +13,7 @@ use ringlock::{
 };
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::DEADLINE_MARGIN;
-use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, pause_since};
+use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, pause_since, until_ok};
 use tempfile::TempDir;
 
 /// A server with a user whose password changes, and the file that contains the
@@ -78,11 +78,7 @@ impl Vault {
 
 /// Extends until it succeeds.
 async fn extends_again(guard: &Guard) {
-    let begun = Instant::now();
-    while let Err(error) = guard.extend().await {
-        assert!(begun.elapsed() < DEADLINE_MARGIN, "{error}");
-        tokio::time::sleep(pause_since(begun)).await;
-    }
+    until_ok(DEADLINE_MARGIN, || guard.extend()).await;
 }
 
 /// Extends until it fails with a wrong password; returns the error's text.

@@ -13,7 +13,9 @@ use ringlock::{
     Router, RouterBuilder,
 };
 use ringlock_test_support::sentinel::{SERVICE, Sentinel};
-use ringlock_test_support::{MARGIN, RedisServer, TEST_TIMEOUT, ms, pause_since, wait_until};
+use ringlock_test_support::{
+    MARGIN, RedisServer, TEST_TIMEOUT, ms, pause_since, until_ok, wait_until,
+};
 
 /// Longer than a failover takes on a busy machine.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(40);
@@ -135,14 +137,7 @@ fn key_of_a(router: &Router) -> String {
 
 /// Tries until it is granted.
 async fn granted(router: &Router, key: &str) -> Guard {
-    let begun = Instant::now();
-    loop {
-        match router.try_acquire(key).await {
-            Ok(guard) => return guard,
-            Err(error) => assert!(begun.elapsed() < FAILOVER_TIMEOUT, "{error}"),
-        }
-        tokio::time::sleep(pause_since(begun)).await;
-    }
+    until_ok(FAILOVER_TIMEOUT, || router.try_acquire(key)).await
 }
 
 /// Kills the primary under a lease that the replica then does not know, and

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Guard, Init, Permits, Released, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::{RedisCluster, TEST_TIMEOUT, eventually, ms, pause_since};
+use ringlock_test_support::{RedisCluster, TEST_TIMEOUT, eventually, ms, until_ok};
 use tokio::runtime::Handle;
 
 const MAX_TTL: Duration = Duration::from_secs(3);
@@ -42,14 +42,7 @@ fn keys_of(router: &Router, prefix: &str, tag: &str) -> impl Iterator<Item = Str
 
 /// Tries until it is granted.
 async fn granted(router: &Router, key: &str) -> Guard {
-    let begun = Instant::now();
-    loop {
-        match router.try_acquire(key).await {
-            Ok(guard) => return guard,
-            Err(error) => assert!(begun.elapsed() < READMISSION_TIMEOUT, "{error}"),
-        }
-        tokio::time::sleep(pause_since(begun)).await;
-    }
+    until_ok(READMISSION_TIMEOUT, || router.try_acquire(key)).await
 }
 
 /// Holds a key of node 0 while `happens`, which moves the node's slot to another server:

@@ -12,7 +12,7 @@ use ringlock::{Cause, Error, Init, NodeError, NodeErrorKind, Released, Router, R
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::DEADLINE_MARGIN;
 use ringlock_test_support::process::{ServerProcess, free_port};
-use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, name, pause_since};
+use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, name, until_ok};
 use tempfile::TempDir;
 
 /// An authority, and a directory for its certificates.
@@ -293,11 +293,7 @@ async fn renewed_certificates_are_picked_up() {
         assert!(Instant::now() < deadline, "{error}");
     }
     authority.sign("client", &["client"], Term::Running);
-    let begun = Instant::now();
-    while let Err(error) = guard.extend().await {
-        assert!(begun.elapsed() < DEADLINE_MARGIN, "{error}");
-        tokio::time::sleep(pause_since(begun)).await;
-    }
+    until_ok(DEADLINE_MARGIN, || guard.extend()).await;
     assert_eq!(guard.release().await.unwrap(), Released::InTime);
 }
 

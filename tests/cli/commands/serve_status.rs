@@ -91,6 +91,22 @@ impl Drop for Site {
 }
 
 #[test]
+fn a_dead_node_is_marked_in_the_ring_and_in_the_table() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    testbed.servers[2].kill();
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    until("exactly one node is marked", || {
+        let page = site.get("/").body;
+        let marks = [
+            "<tr class=\"out down\">",
+            "<path class=\"out\"",
+            "1 not serving",
+        ];
+        marks.iter().all(|mark| page.matches(mark).count() == 1)
+    });
+}
+
+#[test]
 fn the_page_shows_the_cluster_and_no_secret() {
     let (server, port) = RedisServer::start_on_tcp(&["--requirepass", "s3cret"]);
     let mut testbed = Testbed::from_servers(vec![server], 1);

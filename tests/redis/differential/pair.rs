@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
 use ringlock::proto::lease::{Holder, Key, Mode, Token};
@@ -12,7 +12,7 @@ use ringlock::proto::node::message::{
 };
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{ask, now};
-use ringlock_test_support::{RedisServer, pause_since};
+use ringlock_test_support::{RedisServer, until_ok};
 
 use super::generator::{Step, ttl};
 use super::state::{Image, incarnation, stored_key};
@@ -332,14 +332,10 @@ impl Pair {
         self.server.restart();
         self.client = self.server.client();
         self.table.restart(incarnation(&mut self.client));
-        let begun = Instant::now();
-        while let Err(error) = ask(&self.node, Request::Status, REQUEST_TIMEOUT).await {
-            assert!(
-                begun.elapsed() < REQUEST_TIMEOUT,
-                "not reconnected: {error}"
-            );
-            tokio::time::sleep(pause_since(begun)).await;
-        }
+        until_ok(REQUEST_TIMEOUT, || {
+            ask(&self.node, Request::Status, REQUEST_TIMEOUT)
+        })
+        .await;
     }
 }
 

@@ -31,7 +31,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 pub use cluster::{ARMS, Arm, Cluster, TestNode};
-pub use polling::{eventually, pause_since, wait_until};
+pub use polling::{eventually, pause_since, until_ok, wait_until};
 pub use redis_cluster::RedisCluster;
 pub use ringlock_servers::{process, proxy};
 pub use server::RedisServer;
