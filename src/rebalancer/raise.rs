@@ -20,8 +20,9 @@ impl Rebalancer {
     /// Moves the cluster to an epoch in which every new fencing token is higher than `above`.
     ///
     /// Call it after a total data loss, with the highest fence that any protected resource has
-    /// stored; see the [guide](crate::guide::operations#raise-the-fencing-tokens). **It cannot be undone.** Locks stay
-    /// available, and leases that were granted earlier keep their fences.
+    /// stored; see the [guide](crate::guide::operations#raise-the-fencing-tokens).
+    /// **It cannot be undone.** Locks stay available, and leases that were granted earlier keep
+    /// their fences.
     ///
     /// Succeeds only when every member serves such an epoch; a member that lost its data is
     /// readmitted first, and `progress` reports that wait. If the epoch is high enough already,

@@ -224,12 +224,9 @@ pub(crate) const REPLACE_CARRY: Scenario = Scenario {
     ..REPLACE
 };
 
-/// Like `REPLACE_CARRY`, but a node in both groups is lost before the joining node vouches. The
-/// view stays joint, because a coordinator makes the search too long.
+/// Like `REPLACE_CARRY`, but a node in both groups is lost before the joining node vouches.
 pub(crate) const REPLACE_CARRY_WIPED: Scenario = Scenario {
     name: "extends over a replacement, replica wiped",
-    coordinators: &[],
-    horizon: 1,
     extends: [2, 0],
     joint: Some(quorum(plan(1, 4))),
     loss: Some(Loss::Wipe),

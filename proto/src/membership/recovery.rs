@@ -1,5 +1,5 @@
-//! Decides when a cluster needs a [bootstrap](crate::membership::recovery::bootstrap), and at which epoch it
-//! may start.
+//! Decides when a cluster needs a [bootstrap], and at which epoch it may start. Its submodules
+//! hold the rest of the recovery from a data loss.
 //!
 //! Readmitting members through Paxos requires a majority that kept its data. Protected resources
 //! remember earlier fences, so a bootstrapped view needs an epoch above every known one, and at

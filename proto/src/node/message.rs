@@ -228,7 +228,7 @@ pub enum Request {
         if_missing: IfMissing,
     },
     /// Delete `key` if `token` holds it, whatever view is served. For
-    /// [`Permit::Any`](crate::lease::Permit::Any): every permit that `token` holds.
+    /// [`Permit::Any`]: every permit that `token` holds.
     Release {
         /// The locked key.
         key: Key,
@@ -492,7 +492,7 @@ impl NodeStatus {
 /// A node's reply, or the error that prevented one.
 pub type Answer = Result<Reply, NodeError>;
 
-/// The input of [`Request::Swap`](crate::node::message::Request::Swap).
+/// The input of [`Request::Swap`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Swap {
     /// The view by which the client chose this node.
@@ -523,7 +523,7 @@ impl Swap {
     }
 }
 
-/// The input of [`Request::AcquireAny`](crate::node::message::Request::AcquireAny).
+/// The input of [`Request::AcquireAny`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AcquireAny {
     /// The view by which the client chose this node.
