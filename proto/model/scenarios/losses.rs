@@ -130,8 +130,7 @@ pub(crate) const START_OR_VOTE: Scenario = Scenario {
 pub(crate) const NEVER_STUCK: Scenario = Scenario {
     name: "rolling loss, at rest again",
     attempts: [0, 0],
-    // A third loss makes the search too long.
-    losses: 2,
+    losses: 3,
     losable: &[0, 1, 2],
     coordinators: &[&[Aim::Keep]],
     ballots: &[1],
