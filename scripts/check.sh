@@ -47,6 +47,8 @@ cargo fmt --all --check
 
 say "lints"
 cargo clippy --workspace --all-targets --all-features -- -D warnings
+# What plain `cargo test` builds.
+cargo clippy --package ringlock --tests -- -D warnings
 # Of fewer features only the library, alone: what other packages ask for would be on.
 cargo clippy --package ringlock --lib -- -D warnings
 cargo clippy --package ringlock --lib --no-default-features -- -D warnings

@@ -19,8 +19,8 @@ mod encodings;
 mod evictions;
 #[cfg(feature = "redis-1")]
 mod fenced;
-#[cfg(feature = "cli")]
 mod guide_code;
+#[cfg(feature = "cli")]
 mod hostile;
 mod identity;
 mod interop;
