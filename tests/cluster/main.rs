@@ -8,8 +8,8 @@
     reason = "a test panics where it fails, and prints what it measured"
 )]
 
-#[cfg(feature = "test-util")]
 mod counter_floor;
+#[cfg(feature = "test-util")]
 mod decisions;
 mod deployments;
 mod distant_servers;
