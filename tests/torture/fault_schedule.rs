@@ -171,7 +171,23 @@ pub(crate) fn plan(settings: &Settings, has_shim: bool) -> Vec<Planned> {
         }
         at += Duration::from_millis(random.random_range(gap / 3..gap * 2));
     }
+    keep_workers_through_steps(&mut planned);
     planned
+}
+
+/// Replaces no worker while a clock is stepped. A process cannot detect a step from before its
+/// first reading of that clock, so the protocol does not promise exclusion then (D1).
+fn keep_workers_through_steps(planned: &mut Vec<Planned>) {
+    const WORKER_STARTUP: Duration = Duration::from_secs(1);
+    let steps: Vec<_> = planned
+        .iter()
+        .filter(|one| matches!(one.fault, Fault::Stepped { .. }))
+        .map(|step| step.at.saturating_sub(WORKER_STARTUP)..step.at + step.span)
+        .collect();
+    planned.retain(|one| {
+        !matches!(one.fault, Fault::WorkerKilled { .. })
+            || !steps.iter().any(|step| step.contains(&one.at))
+    });
 }
 
 /// Plans faults that take down three of five members together, so that no vote is possible.
