@@ -18,7 +18,7 @@ say() { printf '\n== %s (%d s)\n' "$*" "$SECONDS"; }
 # One set of features for everything, so that each crate is built once.
 packages=(--workspace --exclude ringlock-modes --exclude ringlock-model --all-features)
 nextest=(with_signals cargo nextest run "${packages[@]}")
-# The other ignored tests only need more than redis-server.
+# The other ignored tests only need more than redis-server, or an idle machine.
 nightly='test(/::(locks_under_load_for_minutes|idle_leases_are_limited|no_renewed_lease_is_lost)$/)
   | test(/::(the_events_at_the_default_times|ordinary_events)$/)
   | test(/::the_readme_works_with_(a_git_url|the_packed_crates)$/)'
@@ -90,7 +90,7 @@ TORTURE_MINUTES=0.75 "${nextest[@]}" --run-ignored all \
 
 say "service"
 # Two rounds: a server dies, and a node is removed.
-TORTURE_PRESET=service TORTURE_SEED=0 TORTURE_MINUTES=0.6 "${nextest[@]}" \
+TORTURE_PRESET=service TORTURE_SEED=0 TORTURE_MINUTES=0.6 "${nextest[@]}" --run-ignored all \
   --ignore-default-filter --filterset 'binary(torture) & test(=one_run)'
 
 say "model"

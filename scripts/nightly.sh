@@ -20,7 +20,7 @@ echo "RINGLOCK_SEED=$RINGLOCK_SEED"
 
 scripts/model.sh
 SIMULATION_SEEDS=5000 cargo test --release --package ringlock-proto --test simulation
-RINGLOCK_EXTENT=whole cargo test --all-features --lib --test api --test cli --test cluster --test torture -- --skip one_run
+RINGLOCK_EXTENT=whole cargo test --all-features --lib --test api --test cli --test cluster --test torture
 RINGLOCK_EXTENT=whole cargo test --all-features --test redis -- --include-ignored --skip for_minutes
 cargo test --package ringlock-ring
 cargo test --all-features --test api -- --ignored

@@ -65,4 +65,4 @@ fi
 out=${CARGO_TARGET_DIR:-$PWD/target}/torture/$seed-$preset
 [ -n "$again" ] || rm -rf "$out"
 export TORTURE_SEED=$seed TORTURE_MINUTES=$minutes TORTURE_PRESET=$preset TORTURE_OUT=$out TORTURE_AGAIN=$again TORTURE_SLEWED=$slewed
-exec cargo test --profile "$profile" --all-features --test torture -- --exact one_run --nocapture
+exec cargo test --profile "$profile" --all-features --test torture -- --ignored --exact one_run --nocapture

@@ -38,6 +38,7 @@ mod workload;
 
 /// One run, with the settings from the environment.
 #[test]
+#[ignore = "needs an idle machine: scripts/check.sh"]
 fn one_run() {
     let settings = settings::Settings::read();
     match settings.preset {

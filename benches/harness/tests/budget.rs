@@ -91,6 +91,7 @@ const BURST_TIMEOUT: Duration = Duration::from_secs(2);
 
 // One test: the allocator counts for the whole process.
 #[test]
+#[ignore = "needs an idle machine: scripts/check.sh"]
 fn budgets_are_kept() {
     let runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = { runtime }.enable_all().build().unwrap();
