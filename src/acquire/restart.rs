@@ -68,10 +68,11 @@ impl Restarts {
             .record(&denied, times, node_timeout, rand::random())
         {
             SplitStep::RetryAt(time) => {
+                // Past the caller's limit, another attempt must also have time to finish.
                 let is_in_time = self
                     .limits
                     .answer_by()
-                    .is_none_or(|limit| time < limit.max(self.deadline));
+                    .is_none_or(|limit| time < limit || time + failed.elapsed() < self.deadline);
                 if is_in_time {
                     clock::sleep_until(time).await;
                 }
