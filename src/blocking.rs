@@ -74,7 +74,7 @@ impl Router {
     /// Like [`ringlock::Router::in_memory`](crate::Router::in_memory); and
     /// [`Error::Thread`].
     pub fn in_memory(nodes: usize) -> Result<Self, Error> {
-        BackgroundRuntime::start(crate::Router::in_memory(nodes)).map(Self::from_runtime)
+        Self::build(RouterBuilder::in_memory(nodes)?)
     }
 
     /// Connects to a cluster with the settings of `builder`.
@@ -82,7 +82,7 @@ impl Router {
     /// # Errors
     /// Like [`connect`](Self::connect).
     pub fn build(builder: RouterBuilder) -> Result<Self, Error> {
-        BackgroundRuntime::start(builder.connect()).map(Self::from_runtime)
+        BackgroundRuntime::start(builder, RouterBuilder::connect).map(Self::from_runtime)
     }
 
     /// Returns a router at once, and connects in the background; see
@@ -99,7 +99,8 @@ impl Router {
     /// # Errors
     /// Like [`connect_lazy`](Self::connect_lazy).
     pub fn build_lazy(builder: RouterBuilder) -> Result<Self, Error> {
-        BackgroundRuntime::start(async { builder.connect_lazy() }).map(Self::from_runtime)
+        BackgroundRuntime::start(builder, async |builder| builder.connect_lazy())
+            .map(Self::from_runtime)
     }
 
     /// Checks that the router can lock, for a health endpoint.

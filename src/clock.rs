@@ -10,10 +10,14 @@ pub(crate) mod paused;
 pub(crate) mod stall;
 mod timeout;
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 #[cfg(unix)]
 use rustix::time::{ClockId, Timespec, clock_gettime};
+use tokio::runtime::Handle;
 
 use crate::proto::time::Instant;
 
@@ -106,12 +110,28 @@ pub(crate) fn deadline(remaining: impl FnOnce() -> Duration) -> std::time::Insta
 /// Sleeps until [`now`] reaches `deadline`.
 pub(crate) async fn sleep_until(deadline: Instant) {
     loop {
-        let left = deadline.saturating_since(now());
-        if left.is_zero() {
+        let Some(span) = next_sleep(deadline) else {
             return;
-        }
-        tokio::time::sleep(left.min(MAX_SLEEP_INTERVAL)).await;
+        };
+        let (mut timer, runtime) = (pin!(tokio::time::sleep(span)), Handle::current().id());
+        // A task that has outlived a test's runtime needs a new timer.
+        poll_fn(|context| match Handle::try_current() {
+            Ok(current) if current.id() != runtime => Poll::Ready(()),
+            _ => timer.as_mut().poll(context),
+        })
+        .await;
     }
+}
+
+/// Returns how long to sleep before the clock is read again, or `None` at `deadline`. All long
+/// sleeps are interrupted at the same moments, so that an idle thread wakes once for all of them.
+fn next_sleep(deadline: Instant) -> Option<Duration> {
+    let (now, interval) = (now(), MAX_SLEEP_INTERVAL.as_nanos() as u64);
+    let left = deadline.saturating_since(now);
+    if left <= MAX_SLEEP_INTERVAL {
+        return (!left.is_zero()).then_some(left);
+    }
+    Some(Duration::from_nanos(interval - now.as_nanos() % interval))
 }
 
 /// Runs `future` with an optional deadline. Returns `None` on timeout.

@@ -302,17 +302,15 @@ pub enum Error {
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The router was shut down, or the runtime that runs its background tasks has stopped. Create
-    /// the router on a runtime that outlives every use of it.
+    /// The router was shut down.
     ///
-    /// A call from another runtime also gets this error if the router's runtime stays blocked for
-    /// three node timeouts and the rest of the call's wait. That can pass, so
+    /// With [`on_current_runtime`](crate::RouterBuilder::on_current_runtime), a call also gets this
+    /// error if that runtime has stopped, or stays blocked for three node timeouts and the rest of
+    /// the call's wait. A blocked runtime can recover, so
     /// [`Router::is_closed`](crate::Router::is_closed) is then false.
-    #[error(
-        "the router is closed: it was shut down, or the runtime that created it is stopped or blocked (that runtime must outlive every use of the router)"
-    )]
+    #[error("the router is closed: it was shut down, or its background tasks are not running")]
     Closed,
-    /// A [`blocking`](crate::blocking) router could not create its background thread or runtime.
+    /// A router could not create its background thread or runtime.
     #[error(fmt = no_thread)]
     Thread(#[source] Arc<std::io::Error>),
     /// The router was used in a forked child. The router, its leases and its connections belong to

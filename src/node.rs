@@ -436,7 +436,7 @@ pub(crate) async fn call_and_inspect(
         .limit(answer)
         .await;
     answer.unwrap_or_else(|| {
-        let message = "no answer: the runtime that created the router is not running";
+        let message = "no answer: the router's background tasks are not running";
         Err(NodeError::new(NodeErrorKind::Timeout, message))
     })
 }

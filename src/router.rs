@@ -8,7 +8,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_ring::{MAX_MEMBERS, RingError};
 use serde::Serialize;
 
 pub use self::builder::RouterBuilder;
@@ -24,9 +23,7 @@ use crate::lease::closing::shutdown::ShutdownReport;
 use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError};
-use crate::node::MemoryNode;
 use crate::proto::lease::IntoKey;
-use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
 use crate::proto::quorum::majority;
@@ -40,12 +37,8 @@ use crate::telemetry::stats::Stats;
 /// Cloning is cheap and returns another handle to the same router. The router's background tasks
 /// stop, and its connections close, when the last handle and the last guard are dropped.
 ///
-/// The background tasks run on the runtime that created the router. If that runtime stops, or the
-/// router is [shut down](Self::graceful_shutdown), every call fails immediately with
-/// [`Error::Closed`]. A router in a `static` outlives the runtime of the `#[tokio::test]` that
-/// created it, so give each test a separate router.
-///
-/// Leases are renewed as long as that runtime has a worker that is not blocked: see
+/// Those tasks run on threads that ringlock owns. So leases are renewed even while the application's
+/// runtime is blocked, and a router can be used from any tokio runtime: see
 /// [the guide](crate::guide#runtimes-and-forks).
 ///
 /// A forked child must create a new router. Calls on the parent's router fail with
@@ -89,13 +82,12 @@ impl Router {
     /// [`RouterBuilder::on_progress`] reports the reason for a wait. With neither that callback nor
     /// a `tracing` subscriber, the router prints the reason to standard error.
     ///
-    /// Must be called within a tokio runtime with timers and I/O enabled; the
-    /// router's tasks run there.
+    /// Must be called within a tokio runtime with timers and I/O enabled.
     ///
     /// # Errors
     /// [`Error::Config`], [`Error::Node`] (a server that must not be used),
     /// [`Error::SameServer`], [`Error::TopologyMismatch`], [`Error::LessSafe`],
-    /// [`Error::Unreachable`], [`Error::InitRefused`], [`Error::Uninitialised`].
+    /// [`Error::Unreachable`], [`Error::InitRefused`], [`Error::Uninitialised`], [`Error::Thread`].
     ///
     /// # Cancel safety
     /// Cancel safe. The next call resumes from any state that a dropped call left on the servers.
@@ -121,7 +113,7 @@ impl Router {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Config`], and [`Error::NoRuntime`] outside a tokio runtime.
+    /// [`Error::Config`], [`Error::Thread`], and [`Error::NoRuntime`] outside a tokio runtime.
     pub fn connect_lazy(config: impl IntoConfig) -> Result<Self, Error> {
         RouterBuilder::from(config.into_config()?).connect_lazy()
     }
@@ -154,15 +146,7 @@ impl Router {
     /// # Errors
     /// [`Error::Config`] if `nodes` is zero or exceeds the maximum size of a ring.
     pub async fn in_memory(nodes: usize) -> Result<Self, Error> {
-        if nodes > MAX_MEMBERS {
-            let too_many = RingError::TooManyMembers { members: nodes };
-            return Err(TopologyError::from(too_many).into());
-        }
-        let nodes = (1..=nodes).map(|i| MemoryNode::new(format!("node-{i}")));
-        nodes
-            .fold(Self::builder().shared_leases(), RouterBuilder::memory_node)
-            .connect()
-            .await
+        RouterBuilder::in_memory(nodes)?.connect().await
     }
 
     /// Acquires the lock on `key`, waiting if it is held. Returns a builder that can be awaited.
@@ -625,7 +609,7 @@ impl Router {
 
     /// Returns true if every call fails with [`Error::Closed`] or [`Error::Forked`].
     ///
-    /// This is the case after a shutdown, after the router's runtime has stopped, and in a forked
+    /// This is the case after a shutdown, after the router's tasks have stopped, and in a forked
     /// child. Create a new router to continue.
     pub fn is_closed(&self) -> bool {
         self.leases.lifecycle().check().is_err()

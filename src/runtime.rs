@@ -1,7 +1,9 @@
-//! Process-level utilities: tasks that report their exit, fork detection, unique random numbers,
-//! per-thread striping, table shrinking, precomputed hashes, a watchdog, and a router's
-//! lifecycle.
+//! Process-level utilities: background threads and tasks, fork detection, unique random numbers,
+//! per-thread striping, table shrinking, precomputed hashes, and a router's lifecycle.
 
+pub(crate) mod application;
+pub(crate) mod executor;
+pub(crate) mod exit;
 pub(crate) mod fork;
 pub(crate) mod identity_hasher;
 pub(crate) mod lifecycle;
@@ -9,4 +11,9 @@ pub(crate) mod random;
 pub(crate) mod shrink;
 pub(crate) mod stripes;
 pub(crate) mod task;
-mod watchdog;
+mod thread;
+#[cfg_attr(
+    not(feature = "redis"),
+    allow(dead_code, reason = "only connections to servers have batches")
+)]
+pub(crate) mod wake;

@@ -1,5 +1,5 @@
 //! Fork safety: the child generates its own random numbers, and inherited handles still belong to
-//! the parent.
+//! the parent. Also what a whole process shows: its threads, and its exit.
 //!
 //! Each scenario runs in a single-threaded process, because only the forking thread continues in
 //! the child. The test binary starts itself for each scenario, with the library from
@@ -24,7 +24,7 @@ use ringlock::rebalancer::RebalanceError;
 use ringlock::{
     Acquiring, Change, Error, Guard, GuardSet, Init, Loss, Released, Router, WithError, blocking,
 };
-use ringlock_test_support::RedisServer;
+use ringlock_test_support::{RedisServer, wait_until};
 use rustix::process::{Pid, WaitOptions, waitpid};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
@@ -37,7 +37,15 @@ const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Scene = fn(&Stage);
 
-const SCENES: [(&str, Scene); 4] = [
+const SCENES: [(&str, Scene); 6] = [
+    (
+        "routers_share_threads_and_leave_none",
+        routers_share_threads_and_leave_none,
+    ),
+    (
+        "an_exit_leaves_nothing_on_the_server",
+        an_exit_leaves_nothing_on_the_server,
+    ),
     (
         "no_two_processes_draw_one_token",
         no_two_processes_draw_one_token,
@@ -443,4 +451,54 @@ fn leaves_a_blocking_router_alone(stage: &Stage) {
     guard.extend().unwrap();
     assert_eq!(plain.release().unwrap(), Released::InTime);
     assert_eq!(guard.release().unwrap(), Released::InTime);
+}
+
+fn routers_share_threads_and_leave_none(stage: &Stage) {
+    let runtime = runtime();
+    let count =
+        || ["task", "fd"].map(|it| Path::new("/proc/self").join(it).read_dir().unwrap().count());
+    let before = count();
+    let both_kinds = |_| {
+        (
+            runtime.block_on(connect(stage)),
+            blocking::Router::connect(&*stage.url).unwrap(),
+        )
+    };
+    let routers: Vec<_> = (0..40).map(both_kinds).collect();
+    wait_until(TEST_TIMEOUT, "the threads are shared", || {
+        count()[0] <= before[0] + 16
+    });
+    drop(routers);
+    wait_until(TEST_TIMEOUT, "threads, sockets and tasks are gone", || {
+        runtime.block_on(tokio::task::yield_now());
+        count() == before && runtime.metrics().num_alive_tasks() == 0
+    });
+}
+
+/// `main` returns right after dropping its guards, while a `static` still has the router.
+fn an_exit_leaves_nothing_on_the_server(stage: &Stage) {
+    assert_done(fork(|| {
+        runtime().block_on(async {
+            let router = connect(stage).await;
+            router.watch("free").next().await.unwrap().unwrap();
+            let keys = (0..20).map(|number| format!("job/{number}"));
+            drop(
+                router
+                    .acquire_all(keys)
+                    .ttl(Duration::from_secs(30))
+                    .await
+                    .unwrap(),
+            );
+            std::mem::forget(router);
+        });
+    }));
+    let mut client = redis::Client::open(&*stage.url)
+        .unwrap()
+        .get_connection()
+        .unwrap();
+    wait_until(IMMEDIATE_TIMEOUT, "no key is locked or tracked", || {
+        let locked: Vec<String> = redis::cmd("KEYS").arg("*job/*").query(&mut client).unwrap();
+        let info: String = redis::cmd("INFO").query(&mut client).unwrap();
+        locked.is_empty() && info.contains("tracking_total_keys:0")
+    });
 }

@@ -104,7 +104,9 @@ impl Acquire {
         if matches!(error, Error::TooSlow { .. })
             && let Some(again) = self.second_try()
         {
-            let guard = second_try::run(again.into_future(), |guard| guard.loss().is_some());
+            let guard = second_try::run(&self.leases.executor, again.into_future(), |guard| {
+                guard.loss().is_some()
+            });
             return guard.await.ok_or(error);
         }
         Err(error)

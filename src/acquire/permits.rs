@@ -238,7 +238,10 @@ impl AcquirePermit {
             return taken;
         };
         let again = Self { each, ..self }.into_future();
-        let permit = second_try::run(again, |permit| permit.loss().is_some()).await;
+        let permit = second_try::run(&self.each.leases.executor, again, |permit| {
+            permit.loss().is_some()
+        })
+        .await;
         permit.map_or(taken, Ok)
     }
 

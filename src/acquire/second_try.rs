@@ -2,14 +2,15 @@
 //! buffered stream with a slow consumer.
 //!
 //! The first grant is not renewed until the caller takes it, or a future that is never polled again
-//! would keep its key. A caller that has come back gets one attempt in a separate task, so that
+//! would keep its key. A caller that has come back gets one attempt in a background task, so that
 //! this lease is renewed however late the next poll is.
 
 use std::time::Duration;
 
-use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 use crate::acquire::{Acquire, Acquiring};
+use crate::runtime::executor::Executor;
 
 impl Acquire {
     /// Returns the settings for a second try after [`TooSlow`](crate::Error::TooSlow), if the call gets one.
@@ -25,9 +26,12 @@ impl Acquire {
 
 /// Runs a second try. Returns its guard, unless the try has failed or the guard `is_lost` by now.
 pub(super) async fn run<G: Send + 'static>(
+    executor: &Executor,
     call: Acquiring<G>,
     is_lost: fn(&G) -> bool,
 ) -> Option<G> {
-    let guard = Handle::try_current().ok()?.spawn(call).await.ok()?.ok()?;
+    let (sender, result) = oneshot::channel();
+    executor.spawn(async { drop(sender.send(call.await)) });
+    let guard = result.await.ok()?.ok()?;
     (!is_lost(&guard)).then_some(guard)
 }

@@ -6,7 +6,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tokio::runtime::{Handle, Id};
+use tokio::runtime::{Handle, Id, RuntimeFlavor};
 
 use crate::proto::time::Instant;
 
@@ -29,10 +29,9 @@ pub(crate) struct RealTime(Option<Id>);
 
 #[cfg(feature = "redis")]
 impl RealTime {
-    /// Keeps real time in the current runtime.
-    pub(crate) fn here() -> Self {
-        let runtime = Handle::try_current().ok().filter(|_| can_pause());
-        let id = runtime.map(|runtime| runtime.id());
+    /// Keeps real time in `runtime`.
+    pub(crate) fn on(runtime: Option<&Handle>) -> Self {
+        let id = runtime.filter(|_| can_pause()).map(Handle::id);
         if let Some(id) = id {
             REAL.lock().push(id);
         }
@@ -51,6 +50,28 @@ impl Drop for RealTime {
     }
 }
 
+/// Returns true if a new router must use the current runtime's timers, because a test has paused
+/// them or may do so. `is_embedded` tells whether all of the router's nodes are in memory.
+pub(crate) fn is_test_clock(is_embedded: bool) -> bool {
+    Handle::try_current().is_ok_and(|runtime| {
+        // Only this flavor can be paused.
+        runtime.runtime_flavor() == RuntimeFlavor::CurrentThread
+            && if can_pause() {
+                is_embedded || HAS_MEMORY_NODES.load(Ordering::Relaxed) && !is_real(runtime.id())
+            } else {
+                is_embedded && simulated_time().is_some()
+            }
+    })
+}
+
+/// Returns the time of tokio's clock, if that has ever been paused.
+fn simulated_time() -> Option<std::time::Instant> {
+    let before = std::time::Instant::now();
+    let own = tokio::time::Instant::now().into_std();
+    // A clock that was never paused shows a time between the two readings.
+    (!(before..=std::time::Instant::now()).contains(&own)).then_some(own)
+}
+
 /// Returns the current runtime's simulated time, or `None` if the runtime uses real time.
 #[inline]
 pub(super) fn now() -> Option<Instant> {
@@ -67,12 +88,7 @@ fn shifted() -> Option<Instant> {
     static ORIGIN: OnceLock<(std::time::Instant, Instant)> = OnceLock::new();
 
     let runtime = Handle::try_current().ok()?.id();
-    let before = std::time::Instant::now();
-    let own = tokio::time::Instant::now().into_std();
-    // A clock that was never paused shows a time between the two readings.
-    if (before..=std::time::Instant::now()).contains(&own) || is_real(runtime) {
-        return None;
-    }
+    let own = simulated_time().filter(|_| !is_real(runtime))?;
     let (timers, leases) = *ORIGIN.get_or_init(|| (std::time::Instant::now(), super::real()));
     Some(match own.checked_duration_since(timers) {
         Some(since) => leases + since,

@@ -1,9 +1,8 @@
 //! Tracks the scheduling latency of this process, so that a CPU-starved client does not mistake its
 //! own delay for a slow server.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-
-use parking_lot::Mutex;
 
 use crate::clock;
 use crate::proto::time::Instant;
@@ -14,43 +13,46 @@ const WINDOW_SECS: usize = 5;
 /// The smallest delay that can explain a timeout: the lower bound of the default node timeout.
 const MIN_NOTABLE_DELAY: Duration = Duration::from_millis(50);
 
-static WORST: Mutex<MaxDelays> = Mutex::new(MaxDelays::NONE);
+static WORST: MaxDelays = MaxDelays::new();
 
 /// The maximum delay for each second of the window. With a single maximum, a later and smaller
 /// delay would be lost when that maximum expired.
+///
+/// An entry has the second in its upper half, and the delay in microseconds in its lower half. A
+/// mutex would not do, because a forked child could inherit it locked.
 #[derive(Debug)]
-struct MaxDelays([(usize, Duration); WINDOW_SECS]);
+struct MaxDelays([AtomicU64; WINDOW_SECS]);
 
 impl MaxDelays {
-    const NONE: Self = Self([(0, Duration::ZERO); WINDOW_SECS]);
+    const fn new() -> Self {
+        Self([const { AtomicU64::new(0) }; WINDOW_SECS])
+    }
 
-    fn record(&mut self, delay: Duration, now: Instant) {
-        let now = second(now);
-        let place = &mut self.0[now % WINDOW_SECS];
-        *place = (now, delay).max(*place);
+    fn record(&self, delay: Duration, now: Instant) {
+        let micros = u32::try_from(delay.as_micros()).unwrap_or(u32::MAX);
+        let entry = &self.0[second(now) as usize % WINDOW_SECS];
+        entry.fetch_max(second(now) << 32 | u64::from(micros), Ordering::Relaxed);
     }
 
     fn recent(&self, now: Instant) -> Duration {
-        let recent = self
-            .0
-            .iter()
-            .filter(|(at, _)| second(now) < at + WINDOW_SECS);
-        recent.map(|&(_, delay)| delay).max().unwrap_or_default()
+        let entries = self.0.iter().map(|entry| entry.load(Ordering::Relaxed));
+        let recent = entries.filter(|entry| second(now) < (entry >> 32) + WINDOW_SECS as u64);
+        Duration::from_micros(recent.map(|entry| entry as u32).max().unwrap_or(0).into())
     }
 }
 
-fn second(at: Instant) -> usize {
-    Duration::from_nanos(at.as_nanos()).as_secs() as usize
+fn second(at: Instant) -> u64 {
+    Duration::from_nanos(at.as_nanos()).as_secs()
 }
 
 /// Records that a task ran `delay` late at `now`.
 pub(crate) fn record(delay: Duration, now: Instant) {
-    WORST.lock().record(delay, now);
+    WORST.record(delay, now);
 }
 
 /// Returns the maximum delay of the last five seconds.
 pub(crate) fn recent() -> Duration {
-    WORST.lock().recent(clock::now())
+    WORST.recent(clock::now())
 }
 
 /// Returns the recent maximum delay if it is long enough to explain a timeout.
@@ -66,7 +68,7 @@ mod tests {
     fn the_longest_recent_delay_counts() {
         let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
         let [short, long] = [10, 90].map(Duration::from_millis);
-        let mut worst = MaxDelays::NONE;
+        let worst = MaxDelays::new();
         worst.record(long, at(100));
         worst.record(short, at(101));
         assert_eq!(worst.recent(at(104)), long);

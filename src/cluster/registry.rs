@@ -17,10 +17,14 @@ use crate::node::{MemoryNode, Node};
 use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::Nonce;
+use crate::runtime::executor::Executor;
 use crate::telemetry::metrics::NodeMeter;
 
 /// The nodes by name, and the configuration for creating more.
-pub(crate) struct NodeRegistry(Mutex<Contents>);
+pub(crate) struct NodeRegistry {
+    contents: Mutex<Contents>,
+    executor: Executor,
+}
 
 struct Contents {
     config: Config,
@@ -34,7 +38,7 @@ struct Contents {
 
 impl Contents {
     /// Replaces the configured node `name` with one that has the current settings.
-    fn recreate(&mut self, name: &str) -> Result<(), ConfigError> {
+    fn recreate(&mut self, name: &str, executor: &Executor) -> Result<(), ConfigError> {
         let known = self.known.get_mut(name).filter(|known| !known.is_given);
         let (Some(known), Some(entry)) = (known, self.config.named(name)) else {
             return Ok(());
@@ -42,9 +46,9 @@ impl Contents {
         known.node.close();
         known.node = if self.matched_by_address.contains(name) {
             let (config, node) = self.config.with_inherited_credentials(entry);
-            create_node(&config, &node)?
+            create_node(executor, &config, &node)?
         } else {
-            create_node(&self.config, entry)?
+            create_node(executor, &self.config, entry)?
         };
         Ok(())
     }
@@ -89,6 +93,7 @@ impl NodeRegistry {
     pub(crate) fn new(
         config: &Config,
         given: Vec<(String, Arc<dyn Node>)>,
+        executor: Executor,
     ) -> Result<Self, ConfigError> {
         let known = |name: &str, node, is_given| KnownNode {
             is_given,
@@ -103,21 +108,22 @@ impl NodeRegistry {
             .collect();
         for node in &config.nodes {
             if !nodes.contains_key(&node.name) {
-                let made = create_node(config, node)?;
+                let made = create_node(&executor, config, node)?;
                 let known = known(&node.name, made, false);
                 nodes.insert(node.name.clone(), known);
             }
         }
         let prefix = &config.router.key_prefix;
 
-        Ok(Self(Mutex::new(Contents {
+        let contents = Mutex::new(Contents {
             config: config.clone(),
             known: nodes,
             cluster_prefix: config
                 .adopts_key_prefix()
                 .then(|| encode_key_prefix(prefix)),
             matched_by_address: BTreeSet::new(),
-        })))
+        });
+        Ok(Self { contents, executor })
     }
 
     /// Renames configured nodes to match the cluster. `names` contains pairs of the configured name
@@ -127,7 +133,7 @@ impl NodeRegistry {
         names: &[(Arc<str>, String)],
         seeds: &ClusterSnapshot,
     ) -> Result<(), ConfigError> {
-        let mut contents = self.0.lock();
+        let mut contents = self.contents.lock();
         for (own, served) in names {
             let Some(mut node) = contents.known.remove(&**own) else {
                 continue;
@@ -146,18 +152,18 @@ impl NodeRegistry {
                 contents.matched_by_address.insert(served.clone());
             }
             // The connection labels events and metrics by name.
-            contents.recreate(served)?;
+            contents.recreate(served, &self.executor)?;
         }
         Ok(())
     }
 
     pub(crate) fn key_prefix(&self) -> String {
-        self.0.lock().config.router.key_prefix.clone()
+        self.contents.lock().config.router.key_prefix.clone()
     }
 
     /// Replaces the configured nodes with nodes that use `prefix`.
     pub(crate) fn set_key_prefix(&self, prefix: &str) -> Result<(), ConfigError> {
-        let mut contents = self.0.lock();
+        let mut contents = self.contents.lock();
         contents.cluster_prefix = Some(encode_key_prefix(prefix));
         let Contents { config, known, .. } = &mut *contents;
         config.router.key_prefix = prefix.into();
@@ -167,7 +173,9 @@ impl NodeRegistry {
             (known.address, known.aliased) = (None, None);
         }
         let names: Vec<String> = known.keys().cloned().collect();
-        names.iter().try_for_each(|name| contents.recreate(name))
+        names
+            .iter()
+            .try_for_each(|name| contents.recreate(name, &self.executor))
     }
 
     /// Chooses an address for each member of `view` whose configured address differs from the
@@ -178,7 +186,7 @@ impl NodeRegistry {
         snapshot: &ClusterSnapshot,
     ) -> Result<bool, ConfigError> {
         let aliased: Vec<_> = {
-            let contents = self.0.lock();
+            let contents = self.contents.lock();
             let aliased = |(name, known): (&String, &KnownNode)| {
                 let (aliased, node) = (known.aliased.clone()?, view.index_of(name)?);
                 Some((aliased, node, snapshot.status(name)))
@@ -190,11 +198,11 @@ impl NodeRegistry {
         let checks = aliased.iter().map(|(aliased, node, status)| {
             let member = view.member(*node);
             aliased.verify((view, *node), *status, is_translated, || {
-                let config = &self.0.lock().config;
+                let config = &self.contents.lock().config;
                 let mut node = config.reach_at(&member.name, &member.address);
                 // C9: `durable` is a promise about the server at the alias.
                 node.durable = false;
-                create_node(config, &node)
+                create_node(&self.executor, config, &node)
             })
         });
         Ok(try_join_all(checks).await?.contains(&true))
@@ -202,14 +210,14 @@ impl NodeRegistry {
 
     /// Returns true if the alias of the node `name` and the view's address have led to one server.
     pub(crate) fn has_two_routes(&self, name: &str) -> bool {
-        let contents = self.0.lock();
+        let contents = self.contents.lock();
         let aliased = contents.known.get(name).and_then(|it| it.aliased.as_ref());
         aliased.is_some_and(|it| it.has_two_routes())
     }
 
     /// Returns the node `name` at its configured address, if the view's address is used instead.
     pub(crate) fn rejected_alias(&self, name: &str) -> Option<NodeHandle> {
-        let contents = self.0.lock();
+        let contents = self.contents.lock();
         let known = contents.known.get(name)?;
         let alias = known.aliased.as_ref()?.rejected_alias()?;
         Some(known.handle(name).with_node(alias))
@@ -218,7 +226,7 @@ impl NodeRegistry {
     /// Returns a connection to the configured URL of each member of `view` that the router reaches
     /// at another address.
     pub(crate) fn unused_urls(&self, view: &View) -> Vec<NodeHandle> {
-        let Contents { config, known, .. } = &mut *self.0.lock();
+        let Contents { config, known, .. } = &mut *self.contents.lock();
         let connect = |(name, known): (&String, &mut KnownNode)| {
             let in_use = NodeConfig::new(name, known.node.address());
             let entry = config
@@ -231,7 +239,7 @@ impl NodeRegistry {
                 known.at_unused_url = Some(
                     known
                         .handle(name)
-                        .with_node(create_node(config, &entry).ok()?),
+                        .with_node(create_node(&self.executor, config, &entry).ok()?),
                 );
             }
             known.at_unused_url.clone()
@@ -241,7 +249,7 @@ impl NodeRegistry {
 
     /// Returns the nodes that the configuration lists.
     pub(crate) fn seeds(&self) -> Vec<NodeHandle> {
-        let contents = self.0.lock();
+        let contents = self.contents.lock();
         let Contents { config, known, .. } = &*contents;
         let is_seed = |name: &String| config.named(name).is_some();
         let seeds = known.iter().filter(|(name, _)| is_seed(name));
@@ -250,7 +258,7 @@ impl NodeRegistry {
 
     /// Refuses a cluster that continues after a data loss, unless this router has chosen that (A3).
     pub(crate) fn check_on_data_loss(&self, served: OnDataLoss) -> Result<(), ConfigError> {
-        let own = self.0.lock().config.router.on_data_loss;
+        let own = self.contents.lock().config.router.on_data_loss;
         if own.accepts(served) {
             return Ok(());
         }
@@ -268,7 +276,7 @@ impl NodeRegistry {
     /// at the view's address.
     pub(crate) fn members(&self, view: &View) -> Result<Vec<NodeHandle>, ConfigError> {
         self.check_on_data_loss(view.on_data_loss())?;
-        self.0.lock().check_key_prefix(view)?;
+        self.contents.lock().check_key_prefix(view)?;
         self.members_to_ask(view)
     }
 
@@ -292,7 +300,7 @@ impl NodeRegistry {
         address: &str,
         nonce: Option<&Nonce>,
     ) -> Result<NodeHandle, ConfigError> {
-        let mut contents = self.0.lock();
+        let mut contents = self.contents.lock();
         let Contents {
             config,
             known: nodes,
@@ -320,7 +328,7 @@ impl NodeRegistry {
         let known = KnownNode {
             address: Some(address.into()),
             nonce: nonce.cloned(),
-            ..KnownNode::new(name, create_node(config, &node)?)
+            ..KnownNode::new(name, create_node(&self.executor, config, &node)?)
         };
         let handle = known.handle(name);
         nodes.insert(name.into(), known);
@@ -329,7 +337,7 @@ impl NodeRegistry {
 
     /// Registers a node that is about to join or move, at its configured URL.
     pub(crate) fn introduce(&self, node: &NodeConfig) -> Result<NodeHandle, ConfigError> {
-        let mut contents = self.0.lock();
+        let mut contents = self.contents.lock();
         let Contents {
             config,
             known: nodes,
@@ -345,7 +353,7 @@ impl NodeRegistry {
             node.url = reached.url;
             (node.username, node.password) = (reached.username, reached.password);
         }
-        let made = create_node(config, &node)?;
+        let made = create_node(&self.executor, config, &node)?;
         let known = KnownNode {
             address: Some(made.address()),
             ..KnownNode::new(&node.name, made)
@@ -362,19 +370,23 @@ impl NodeRegistry {
         name: &str,
         address: &str,
     ) -> Result<Option<NodeHandle>, ConfigError> {
-        let Contents { config, known, .. } = &*self.0.lock();
+        let Contents { config, known, .. } = &*self.contents.lock();
         let Some(known) = known.get(name).filter(|it| !it.is_given) else {
             return Ok(None);
         };
         // C9: the server may be a copy, which must not be restamped.
-        let node = create_node(config, &config.reach_at(name, address).durable(false))?;
+        let node = create_node(
+            &self.executor,
+            config,
+            &config.reach_at(name, address).durable(false),
+        )?;
         Ok(Some(known.handle(name).with_node(node)))
     }
 
     /// Drops the nodes that neither `view` nor the configuration names. A node
     /// closes when its last lease is over.
     pub(crate) fn retire(&self, view: &View) {
-        let mut contents = self.0.lock();
+        let mut contents = self.contents.lock();
         let Contents {
             config,
             known: nodes,
@@ -392,7 +404,7 @@ impl NodeRegistry {
 
     /// Closes every node.
     pub(crate) fn close(&self) {
-        for known in self.0.lock().known.values_mut() {
+        for known in self.contents.lock().known.values_mut() {
             known.node.close();
             known.at_unused_url = None;
         }
@@ -431,12 +443,18 @@ impl KnownNode {
 
 impl fmt::Debug for NodeRegistry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.0.lock().known.keys()).finish()
+        f.debug_set()
+            .entries(self.contents.lock().known.keys())
+            .finish()
     }
 }
 
 /// Creates a Redis or in-memory node, depending on the URL.
-fn create_node(config: &Config, node: &NodeConfig) -> Result<Arc<dyn Node>, ConfigError> {
+fn create_node(
+    executor: &Executor,
+    config: &Config,
+    node: &NodeConfig,
+) -> Result<Arc<dyn Node>, ConfigError> {
     let problem = |problem: String| ConfigError::Url {
         node: node.name.clone(),
         problem,
@@ -447,14 +465,14 @@ fn create_node(config: &Config, node: &NodeConfig) -> Result<Arc<dyn Node>, Conf
     }
     #[cfg(feature = "redis")]
     {
-        let redis = crate::node::redis::RedisNode::from_config(config, node, &url);
+        let redis = crate::node::redis::RedisNode::from_config(config, node, &url, executor);
         redis
             .map(|redis| Arc::new(redis) as Arc<dyn Node>)
             .map_err(problem)
     }
     #[cfg(not(feature = "redis"))]
     {
-        let _ = config;
+        let _ = (config, executor);
         Err(problem(
             "needs the feature `redis`; only memory:// works without it".into(),
         ))

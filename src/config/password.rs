@@ -55,7 +55,8 @@ impl Password {
 
     /// Creates a password that is supplied by a callback.
     ///
-    /// `provide` runs on the async runtime and must not block, so return a value that other code
+    /// `provide` is called for every connection, on a separate thread that has entered the
+    /// application's runtime. A slow call delays that connection, so prefer a value that other code
     /// has already fetched. Its errors appear in messages, and must not contain secrets.
     pub fn from_fn(provide: impl Fn() -> Result<String, Problem> + Send + Sync + 'static) -> Self {
         Self(Source::Code(Arc::new(provide)))
@@ -65,6 +66,12 @@ impl Password {
     #[cfg(feature = "redis")]
     pub(crate) fn written(password: impl Into<String>) -> Self {
         Self(Source::Written(password.into()))
+    }
+
+    /// Returns true if reading the password runs the application's code.
+    #[cfg(feature = "redis")]
+    pub(crate) fn is_callback(&self) -> bool {
+        matches!(self.0, Source::Code(_))
     }
 
     /// Returns the current password, or a message that explains why it is unavailable.

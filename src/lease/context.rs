@@ -7,6 +7,8 @@ use crate::lease::closing::outstanding::OutstandingOperations;
 use crate::lease::lifecycle::renewal_queue::RenewalQueue;
 use crate::lease::lifecycle::rollbacks::PendingRollbacks;
 use crate::lease::scheduler::Scheduler;
+use crate::runtime::executor::Executor;
+use crate::runtime::exit::Flush;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::runtime::random::TokenBits;
 use crate::telemetry::stats::Counters;
@@ -30,14 +32,14 @@ pub(crate) struct LeaseContext {
     pub(crate) rollbacks: PendingRollbacks,
 }
 
-impl Default for LeaseContext {
-    fn default() -> Self {
+impl LeaseContext {
+    pub(crate) fn new(executor: &Executor) -> Self {
         let scheduler = Arc::default();
         Self {
             renewals: RenewalQueue::new(&scheduler),
             scheduler,
             outstanding: OutstandingOperations::default(),
-            lifecycle: Lifecycle::default(),
+            lifecycle: Lifecycle::new(executor),
             counters: Arc::default(),
             token_bits: TokenBits::default(),
             lapse_watches: AtomicUsize::new(0),
@@ -45,5 +47,11 @@ impl Default for LeaseContext {
             pending_releases: AtomicUsize::new(0),
             rollbacks: PendingRollbacks::default(),
         }
+    }
+}
+
+impl Flush for LeaseContext {
+    fn is_flushed(&self) -> bool {
+        self.outstanding.is_empty()
     }
 }

@@ -21,9 +21,9 @@ use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
 use crate::proto::lease::{IntoKey, Key, KeyError, TokenLabel, Ttl};
 use crate::proto::time::Instant;
+use crate::runtime::executor::Executor;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::runtime::stripes::Striped;
-use crate::runtime::task;
 use crate::telemetry::stats::Counters;
 
 /// How often dropped permits and shared leases are freed while there are many.
@@ -33,6 +33,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// and its guards own it. Dropping it ends the router's tasks and closes its nodes.
 pub(crate) struct Leases {
     pub(crate) membership: Arc<Membership>,
+    pub(crate) executor: Executor,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) queues: Arc<LocalQueue<Lease>>,
     pub(crate) context: Arc<LeaseContext>,
@@ -63,16 +64,18 @@ pub(crate) struct Defaults {
 }
 
 impl Leases {
-    /// Creates the shared state, and starts the scheduler's task on the current runtime.
+    /// Creates the shared state, and starts the scheduler's task.
     pub(crate) fn start(
         membership: Arc<Membership>,
         context: Arc<LeaseContext>,
         defaults: Defaults,
         config: &RouterConfig,
+        executor: Executor,
     ) -> Arc<Self> {
         let queues = LocalQueue::new(Arc::clone(&context.counters));
         let leases = Arc::new(Self {
             membership,
+            executor,
             idle: IdleLeases::new(&queues),
             queues,
             shared_keys: SharedKeys::default(),
@@ -91,7 +94,9 @@ impl Leases {
         });
         let weak = Arc::downgrade(&leases);
         let timers = Arc::clone(&context.scheduler).run(Arc::clone(&context.counters));
-        task::spawn(timers, move || {
+        leases.executor.exit_work.add(Arc::downgrade(&context) as _);
+        leases.executor.flush_at_exit();
+        leases.executor.spawn_then(timers, move || {
             context.lifecycle.end();
             context.scheduler.end();
             if let Some(leases) = weak.upgrade() {

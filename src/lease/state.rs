@@ -4,7 +4,6 @@
 //! `renewal.rs` extends the lease, `ending.rs` ends it, and `release.rs` removes its entries.
 
 use std::sync::Arc;
-use std::task::Waker;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -21,6 +20,7 @@ use crate::proto::lease_record::state::{LeaseState, Terms};
 use crate::proto::operation::acquire::{AcquireParams, Denied, Grant};
 use crate::proto::operation::release::ReleaseVotes;
 use crate::proto::time::Instant;
+use crate::runtime::wake::CallerWaker;
 use crate::telemetry::stats::Counters;
 
 /// One lease, from before its attempt until after its release.
@@ -61,7 +61,7 @@ pub(super) enum Phase {
 #[derive(Debug, Default)]
 pub(super) struct AttemptProgress {
     pub(super) outcome: Option<Result<Grant, Denied>>,
-    pub(super) waker: Option<Waker>,
+    pub(super) waker: Option<CallerWaker>,
 }
 
 /// The replies to a release so far, and the task that awaits them. A release has only one step, so
@@ -70,7 +70,7 @@ pub(super) struct AttemptProgress {
 pub(super) struct ReleaseProgress {
     pub(super) sent_at: Instant,
     pub(super) votes: ReleaseVotes,
-    pub(super) waker: Option<Waker>,
+    pub(super) waker: Option<CallerWaker>,
     /// Makes a shutdown wait for the release.
     pub(super) outstanding: Option<Outstanding>,
 }

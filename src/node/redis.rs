@@ -38,7 +38,7 @@ use crate::proto::membership::address_check::Reached;
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
-use crate::runtime::task;
+use crate::runtime::executor::Executor;
 use crate::telemetry::events;
 use crate::telemetry::metrics::PipelineMeter;
 
@@ -64,6 +64,7 @@ pub struct RedisNode {
     tracker: Arc<Tracker>,
     /// The options as they were given, for other servers of the same service.
     options: RedisOptions,
+    executor: Executor,
     /// Marks real time as in use, because a server does not follow a paused test clock.
     _time: RealTime,
 }
@@ -72,26 +73,26 @@ impl RedisNode {
     /// Creates a node for `url` that connects and reconnects automatically. Events and metrics
     /// identify the node by its address.
     ///
-    /// Must be called within a tokio runtime with timers and I/O enabled.
-    ///
     /// # Errors
     /// Returns a sentence fragment that says what is wrong with the URL. It omits the URL, which
     /// may contain a password.
     pub fn new(url: &str, options: RedisOptions) -> Result<Self, String> {
         let address = parse_address(url, &options)?;
         let name = address.to_string();
-        Ok(Self::start(&name, address, options))
+        let executor = Executor::on_pool().map_err(|error| format!("cannot be used: {error:#}"))?;
+        Ok(Self::start(&name, address, options, executor))
     }
 
     /// Creates a node that events and metrics call `name`, and starts its tasks.
-    fn start(name: &str, address: Arc<Address>, options: RedisOptions) -> Self {
+    fn start(name: &str, address: Arc<Address>, options: RedisOptions, executor: Executor) -> Self {
         let given = options.clone();
         let options = options.named_at(&address);
         let pipeline = Arc::new(Pipeline::new(PipelineMeter::new(name), options.literal));
         (pipeline.evictions).set_ignored(options.on_data_loss == OnDataLoss::Continue);
         let tracker = Tracker::new(Arc::clone(&address), &options);
+        executor.exit_work.add(Arc::downgrade(&tracker) as _);
         let tracking = Arc::clone(&tracker);
-        task::spawn(Arc::clone(&tracker).run(), move || tracking.end());
+        executor.spawn_then(Arc::clone(&tracker).run(), move || tracking.end());
         let driver = pipeline::connection_task::ConnectionTask::new(
             name,
             Arc::clone(&address),
@@ -100,13 +101,14 @@ impl RedisNode {
             Arc::clone(&tracker),
         );
         let driven = Arc::clone(&pipeline);
-        task::spawn(driver.run(), move || driven.end());
+        executor.spawn_then(driver.run(), move || driven.end());
         Self {
             address,
             pipeline,
             tracker,
             options: given,
-            _time: RealTime::here(),
+            _time: RealTime::on(executor.application.runtime.as_ref()),
+            executor,
         }
     }
 
@@ -114,10 +116,16 @@ impl RedisNode {
         config: &Config,
         node: &NodeConfig,
         url: &str,
+        executor: &Executor,
     ) -> Result<Self, String> {
         let options = RedisOptions::from_config(config, node);
         let address = parse_address(url, &options)?;
-        Ok(Self::start(&node.name, address, options))
+        Ok(Self::start(
+            &node.name,
+            address,
+            options,
+            executor.for_node(),
+        ))
     }
 
     /// Begins a query on a dedicated connection, which may need TLS and a login first.
@@ -248,7 +256,12 @@ impl Node for RedisNode {
         Box::pin(async {
             let start = |address: Address| {
                 let (name, options) = (address.to_string(), self.options.clone());
-                Arc::new(Self::start(&name, Arc::new(address), options)) as Arc<dyn Node>
+                Arc::new(Self::start(
+                    &name,
+                    Arc::new(address),
+                    options,
+                    self.executor.clone(),
+                )) as Arc<dyn Node>
             };
             former_primaries(&self.address, start).await
         })

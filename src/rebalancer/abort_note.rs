@@ -13,6 +13,7 @@ use crate::clock::{self, StallAwareTimeout};
 use crate::error::Error;
 use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
+use crate::runtime::executor::Executor;
 
 /// The lock key of the note. One key suffices, because the note is read right after the abort.
 const KEY: &str = "ringlock/abort";
@@ -24,7 +25,10 @@ const NOTE_TTL: Duration = Duration::from_secs(3);
 const NOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A written note, which expires automatically.
-pub(crate) struct Note(Option<Guard>);
+pub(crate) struct Note {
+    guard: Option<Guard>,
+    executor: Executor,
+}
 
 impl Note {
     /// Writes the note, ignoring failures.
@@ -34,7 +38,10 @@ impl Note {
             .ttl(ttl)
             .into_future();
         let guard = StallAwareTimeout::new(NOTE_TIMEOUT).limit(lock).await;
-        Self(guard.and_then(Result::ok))
+        Self {
+            guard: guard.and_then(Result::ok),
+            executor: leases.executor.clone(),
+        }
     }
 }
 
@@ -42,9 +49,9 @@ impl Drop for Note {
     /// Delays the release, so that the note outlives the abort call. If the process exits first,
     /// the note expires with its TTL.
     fn drop(&mut self) {
-        if let (Some(guard), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+        if let Some(guard) = self.guard.take() {
             let guard = ManuallyDrop::new(guard);
-            runtime.spawn(async move {
+            self.executor.spawn(async move {
                 clock::sleep_until(clock::now() + NOTE_TTL).await;
                 drop(ManuallyDrop::into_inner(guard));
             });

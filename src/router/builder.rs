@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlock_ring::{MAX_MEMBERS, RingError};
 use tokio::runtime::Handle;
 
+use crate::clock::paused;
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::startup::connect::ConnectOptions;
 use crate::cluster::startup::progress::{ConnectProgress, Listener};
@@ -14,10 +16,12 @@ use crate::config::{
 };
 use crate::error::Error;
 use crate::node::{MemoryNode, Node};
-use crate::proto::membership::topology::Override;
+use crate::proto::membership::topology::{Override, TopologyError};
 use crate::proto::membership::view::View;
 use crate::router::Router;
 use crate::router::connector::Connector;
+use crate::runtime::application::ApplicationContext;
+use crate::runtime::executor::Executor;
 
 /// A builder for configuring and connecting a [`Router`].
 #[derive(Debug, Default)]
@@ -29,6 +33,9 @@ pub struct RouterBuilder {
     listener: Listener,
     remembered: Option<View>,
     patience: Duration,
+    uses_current_runtime: bool,
+    /// The executor of a blocking router.
+    executor: Option<Executor>,
 }
 
 impl From<Config> for RouterBuilder {
@@ -194,8 +201,35 @@ impl RouterBuilder {
     /// # drop(router); Ok(()) }
     /// ```
     pub fn on_progress(mut self, hear: impl Fn(&ConnectProgress) + Send + Sync + 'static) -> Self {
-        self.listener = Listener::new(hear);
+        self.listener =
+            Listener::new(move |progress| ApplicationContext::current().call(|| hear(progress)));
         self
+    }
+
+    /// Runs the router's background tasks on the runtime that connects it, instead of on ringlock's
+    /// threads. That saves a thread switch for each reply, which matters only for a nearby server.
+    ///
+    /// Leases then depend on that runtime: they expire if it has a long backlog, or if a task blocks
+    /// even one of its threads. Once the runtime stops, calls fail with [`Error::Closed`]. A
+    /// [`blocking`](crate::blocking) router ignores this setting.
+    pub fn on_current_runtime(mut self) -> Self {
+        self.uses_current_runtime = true;
+        self
+    }
+
+    pub(crate) fn with_executor(mut self, executor: Executor) -> Self {
+        self.executor = Some(executor);
+        self
+    }
+
+    /// Returns the builder of [`Router::in_memory`].
+    pub(crate) fn in_memory(nodes: usize) -> Result<Self, Error> {
+        if nodes > MAX_MEMBERS {
+            let too_many = RingError::TooManyMembers { members: nodes };
+            return Err(TopologyError::from(too_many).into());
+        }
+        let nodes = (1..=nodes).map(|i| MemoryNode::new(format!("node-{i}")));
+        Ok(nodes.fold(Self::default().shared_leases(), Self::memory_node))
     }
 
     /// Supplies a view that the caller has read from these servers, in case they have lost it since.
@@ -226,7 +260,7 @@ impl RouterBuilder {
     pub fn connect_lazy(self) -> Result<Router, Error> {
         Handle::try_current().map_err(|_| Error::NoRuntime)?;
         let (connector, router) = self.into_parts()?;
-        connector.spawn(&router.leases);
+        connector.spawn(&router.leases)?;
         Ok(router)
     }
 
@@ -246,19 +280,27 @@ impl RouterBuilder {
             listener,
             remembered,
             patience,
+            uses_current_runtime,
+            executor,
         } = self;
         let names = config.nodes.iter().map(|node| node.name.as_str());
         if let Some(name) = first_duplicate(names) {
             let name = name.to_owned();
-            return Err(ConfigError::from(
-                crate::proto::membership::topology::TopologyError::from(
-                    ringlock_ring::RingError::DuplicateName { name },
-                ),
-            )
-            .into());
+            return Err(
+                ConfigError::from(TopologyError::from(RingError::DuplicateName { name })).into(),
+            );
         }
         let configured = config.checked_view()?;
-        let registry = NodeRegistry::new(&config, given)?;
+        let mut executor = match executor {
+            Some(executor) => executor,
+            None if uses_current_runtime => Executor::on_current_runtime()?,
+            None => Executor::on_pool()?,
+        };
+        let registry = NodeRegistry::new(&config, given, executor.clone())?;
+        let is_embedded = registry.seeds().iter().all(|seed| seed.node.is_embedded());
+        if paused::is_test_clock(is_embedded) {
+            executor.follow_test_clock();
+        }
         let addresses: BTreeMap<_, _> = registry
             .seeds()
             .into_iter()
@@ -269,12 +311,13 @@ impl RouterBuilder {
             .knowledge(address)
             .with_view(remembered.map(Arc::new));
         // Nothing was locked before on in-memory nodes.
-        known.is_unused |= registry.seeds().iter().all(|seed| seed.node.is_embedded());
+        known.is_unused |= is_embedded;
         let options = ConnectOptions {
             timeout: config.router.connect_timeout.max(patience),
             listener: listener.with_init_advice(config.how_to_init_now()),
         };
-        let (connector, leases) = Connector::new(config, configured, known, options, registry)?;
+        let (connector, leases) =
+            Connector::new(config, configured, known, options, registry, executor)?;
         Ok((connector, Router { leases }))
     }
 }

@@ -22,7 +22,7 @@ use crate::proto::lease::Ttl;
 use crate::proto::membership::cluster_name::DEFAULT_KEY_PREFIX;
 use crate::proto::membership::decision::Knowledge;
 use crate::proto::membership::view::View;
-use crate::runtime::task;
+use crate::runtime::executor::Executor;
 use crate::telemetry::events;
 
 /// The minimum time between the starts of two connects in the background.
@@ -46,8 +46,9 @@ impl Connector {
         known: Knowledge,
         options: ConnectOptions,
         registry: NodeRegistry,
+        executor: Executor,
     ) -> Result<(Self, Arc<Leases>), Error> {
-        let (registry, context) = (Arc::new(registry), Arc::new(LeaseContext::default()));
+        let (registry, context) = (Arc::new(registry), Arc::new(LeaseContext::new(&executor)));
         let (scheduler, counters) = (
             Arc::clone(&context.scheduler),
             Arc::clone(&context.counters),
@@ -59,7 +60,13 @@ impl Connector {
             counters,
             move || scheduler.on_view_change(),
         );
-        let leases = Leases::start(membership, context, defaults(&config)?, &config.router);
+        let leases = Leases::start(
+            membership,
+            context,
+            defaults(&config)?,
+            &config.router,
+            executor,
+        );
         let connector = Self {
             config,
             known,
@@ -96,14 +103,22 @@ impl Connector {
         let nodes = ViewNodes::new(view, handles, Arc::default())
             .with_node_timeout(config.router.node_timeout);
         leases.membership.set_connected(nodes, known.clone());
-        reconciler::start(&leases.membership);
+        reconciler::start(&leases.membership, &leases.executor);
         let in_effect = config.router.clone().key_prefix(registry.key_prefix());
         leases.set_connected(in_effect.reserved_keys());
         Ok(())
     }
 
     /// Repeats the connect in a task, until it succeeds or the router is closed.
-    pub(super) fn spawn(mut self, leases: &Leases) {
+    pub(super) fn spawn(mut self, leases: &Leases) -> Result<(), Error> {
+        // A slow callback must not delay the renewals of other routers.
+        let executor = if self.options.listener.has_callback()
+            && leases.executor.blockable_runtime().is_none()
+        {
+            Executor::on_private_thread()?
+        } else {
+            leases.executor.clone()
+        };
         let (readiness, context) = (Arc::clone(&leases.readiness), Arc::clone(&leases.context));
         let observer = Arc::clone(&readiness);
         self.options
@@ -116,7 +131,8 @@ impl Connector {
                 () = self.retry(|error| readiness.set_obstacle(error)) => {}
             }
         };
-        task::spawn(work, || ());
+        executor.spawn(work);
+        Ok(())
     }
 
     async fn retry(&mut self, on_error: impl Fn(Error)) {

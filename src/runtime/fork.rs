@@ -1,6 +1,9 @@
 //! Fork detection. A forked child inherits a copy of all its parent's state, including connections
 //! and locked mutexes.
 
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
 #[cfg(unix)]
 use forkguard::atfork::Guard;
 // Windows has no fork.
@@ -44,5 +47,28 @@ impl ProcessOrigin {
 impl Default for ProcessOrigin {
     fn default() -> Self {
         Self::current()
+    }
+}
+
+/// A global value that a forked child creates anew, because the parent's may be locked.
+pub(crate) struct PerProcess<T>(ArcSwapOption<(ProcessOrigin, Arc<T>)>);
+
+impl<T: Default> PerProcess<T> {
+    pub(crate) const fn new() -> Self {
+        Self(ArcSwapOption::const_empty())
+    }
+
+    pub(crate) fn get(&self) -> Arc<T> {
+        loop {
+            let current = self.0.load_full();
+            if let Some((origin, value)) = current.as_deref()
+                && !origin.is_forked_child()
+            {
+                return Arc::clone(value);
+            }
+            self.0.compare_and_swap(&current, Some(Arc::default()));
+            // The fork may have interrupted an update of the parent's value.
+            std::mem::forget(current);
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! Tracks whether a router is usable. It stops being usable after a shutdown, when its runtime
-//! stops, and in a forked child.
+//! Tracks whether a router is usable. It stops being usable after a shutdown, when its tasks
+//! stop, and in a forked child.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -8,6 +8,7 @@ use tokio::runtime::{Handle, Id};
 use crate::clock::StallAwareTimeout;
 use crate::error::Error;
 use crate::proto::time::Instant;
+use crate::runtime::executor::Executor;
 use crate::runtime::fork::ProcessOrigin;
 
 /// The router is open.
@@ -23,24 +24,22 @@ const DEAD: u8 = 2;
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
     pub(crate) origin: ProcessOrigin,
-    /// The runtime of the router's background tasks.
+    /// The runtime of the router's background tasks, if that belongs to the application.
     runtime: Option<Id>,
     /// One of the states above. The value only increases.
     state: AtomicU8,
 }
 
-impl Default for Lifecycle {
-    /// Creates an open lifecycle that is bound to the current process and runtime.
-    fn default() -> Self {
+impl Lifecycle {
+    /// Creates an open lifecycle for a router whose tasks run on `executor`.
+    pub(crate) fn new(executor: &Executor) -> Self {
         Self {
             origin: ProcessOrigin::current(),
-            runtime: Handle::try_current().ok().map(|runtime| runtime.id()),
+            runtime: executor.blockable_runtime(),
             state: AtomicU8::new(OPEN),
         }
     }
-}
 
-impl Lifecycle {
     /// Fails unless new operations may start.
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.check_below(SHUT)
@@ -86,10 +85,11 @@ impl Lifecycle {
         self.state.fetch_max(DEAD, Ordering::AcqRel);
     }
 
-    /// Returns true if the caller is on a different runtime than the router's tasks. Their runtime
-    /// may have stopped, so such a caller needs its own timeout.
+    /// Returns true if the router's tasks are on one runtime of the application, and the caller is
+    /// on another. The first may be blocked, so such a caller needs its own timeout.
     pub(crate) fn is_on_other_runtime(&self) -> bool {
-        Handle::try_current().is_ok_and(|runtime| Some(runtime.id()) != self.runtime)
+        self.runtime
+            .is_some_and(|own| Handle::try_current().is_ok_and(|it| it.id() != own))
     }
 
     /// Awaits `work`, which depends on the router's tasks. On a different runtime, gives up at

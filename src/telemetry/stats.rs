@@ -49,9 +49,8 @@ pub struct Stats {
     pub held: u64,
     /// Calls that are waiting now, either queued in this router or for another holder.
     pub waiting: u64,
-    /// The maximum scheduling latency of this process in the last five seconds, in milliseconds.
-    /// More than a few tens means that the process is short of CPU, or that something is blocking
-    /// the router's runtime.
+    /// The maximum scheduling latency of ringlock's background tasks in the last five seconds, in
+    /// milliseconds. More than a few tens means that the process is short of CPU.
     pub late_ms: u64,
 }
 

@@ -8,18 +8,20 @@ mod application;
 mod ledger;
 mod leftovers;
 mod locks;
+mod strain;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ringlock::{Change, Init, NodeConfig, Router};
+use ringlock::{Change, Init, NodeConfig, Router, RouterBuilder};
 use ringlock_test_support::{RedisServer, name};
 use tokio::runtime::{Builder, Runtime};
 
 use self::application::{Application, HOT_PERMITS, LOAD_TIME, TTL};
 use self::ledger::{Ledger, Totals};
+use self::strain::{Strain, StrainedApplication};
 use crate::settings::Settings;
 
 const MEMBERS: usize = 4;
@@ -56,7 +58,20 @@ fn round(seed: u64, event: Event) -> Arc<Ledger> {
     let mut servers: Vec<_> = (0..=MEMBERS).map(|_| RedisServer::start()).collect();
     let routers: Vec<_> = (0..APPLICATIONS).map(|_| connect(&servers)).collect();
     let (victim, ledger) = (random.random_range(0..MEMBERS), Arc::new(Ledger::default()));
-    let (heap, started) = (leftovers::heap_bytes(), Instant::now());
+    let (heap, dying_node) = (
+        leftovers::heap_bytes(),
+        (event == Event::Death).then(|| name(victim)),
+    );
+    let strained = Strain::ALL.map(|strain| {
+        let application = StrainedApplication {
+            strain,
+            workers: (seed % 3 + 1 + strain as u64) as usize % 3,
+            dying_node: dying_node.clone(),
+            ledger: Arc::clone(&ledger),
+        };
+        application.start(builder(&servers))
+    });
+    let started = Instant::now();
     let mut running = Vec::new();
     for (index, (runtime, router)) in routers.iter().enumerate() {
         let application = Application {
@@ -64,7 +79,7 @@ fn round(seed: u64, event: Event) -> Arc<Ledger> {
             router: router.clone(),
             ledger: Arc::clone(&ledger),
             started,
-            dying_node: (event == Event::Death).then(|| name(victim)),
+            dying_node: dying_node.clone(),
         };
         running.push(runtime.spawn(application.run(random.random())));
     }
@@ -92,6 +107,9 @@ fn round(seed: u64, event: Event) -> Arc<Ledger> {
     for application in running {
         runtime.block_on(application).unwrap();
     }
+    for application in strained {
+        application.join().unwrap();
+    }
     ledger.check_winners();
     leftovers::check(&servers, heap, APPLICATIONS, &ledger);
     ledger
@@ -99,6 +117,13 @@ fn round(seed: u64, event: Event) -> Arc<Ledger> {
 
 /// Connects a router on a runtime of its own, as a separate process would.
 fn connect(servers: &[RedisServer]) -> (Runtime, Router) {
+    let mut runtime = Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(3).enable_all().build().unwrap();
+    let router = runtime.block_on(builder(servers).connect()).unwrap();
+    (runtime, router)
+}
+
+fn builder(servers: &[RedisServer]) -> RouterBuilder {
     let mut builder = Router::builder()
         .init(Init::Now)
         .shared_leases()
@@ -118,8 +143,5 @@ fn connect(servers: &[RedisServer]) -> (Runtime, Router) {
     for (index, server) in servers[..MEMBERS].iter().enumerate() {
         builder = builder.node(name(index), server.url());
     }
-    let mut runtime = Builder::new_multi_thread();
-    let runtime = runtime.worker_threads(3).enable_all().build().unwrap();
-    let router = runtime.block_on(builder.connect()).unwrap();
-    (runtime, router)
+    builder
 }

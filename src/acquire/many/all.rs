@@ -224,7 +224,10 @@ impl AcquireAll {
             keys: Ok(keys),
             shared: acquire_call.shared,
         };
-        let guards = second_try::run(again.into_future(), |guards| guards.loss().is_some()).await;
+        let guards = second_try::run(&leases.executor, again.into_future(), |guards| {
+            guards.loss().is_some()
+        })
+        .await;
         guards.ok_or(error)
     }
 }

@@ -88,7 +88,7 @@ use crate::proto::node::message::ViewId;
 use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
-use crate::runtime::task;
+use crate::runtime::executor::Executor;
 use crate::telemetry::events;
 
 /// How long a single check keeps driving a readmission that has no quarantine wait (A1).
@@ -108,15 +108,15 @@ struct Reconciler {
     announced: Vec<String>,
 }
 
-/// Spawns the reconciler on the current runtime. The task is aborted when `membership` is dropped.
-pub(crate) fn start(membership: &Arc<Membership>) {
+/// Spawns the reconciler. The task is aborted when `membership` is dropped.
+pub(crate) fn start(membership: &Arc<Membership>, executor: &Executor) {
     let reconciler = Reconciler::new(membership);
     let refresh = Arc::clone(&reconciler.refresh);
     let addresses = address_check::run(Arc::downgrade(membership));
     let (run, abort) = abortable(join(reconciler.run(), addresses));
     membership.set_reconciler(abort);
     // However the task ends, close the signal so that no caller waits for a check forever.
-    task::spawn(async { _ = run.await }, move || refresh.close());
+    executor.spawn_then(async { _ = run.await }, move || refresh.close());
 }
 
 /// The result of a check.

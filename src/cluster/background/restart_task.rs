@@ -14,6 +14,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::cluster::recovery::bootstrap::{self, BootstrapCaller, Outcome};
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::startup::progress::{ConnectProgress, Listener};
+use crate::runtime::application::ApplicationContext;
 
 use crate::error::Error;
 use crate::proto::membership::decision::Start;
@@ -86,13 +87,14 @@ impl RestartTask {
             }
         });
         let (is_waiting, registry) = (!waits_after_loss(view), Arc::clone(registry));
-        self.task.spawn(async move {
-            let caller = BootstrapCaller {
-                listener: &listener,
-                is_waiting,
-            };
-            bootstrap::run(start, &servers, &registry, caller, drop).await
-        });
+        self.task
+            .spawn(ApplicationContext::current().attach(async move {
+                let caller = BootstrapCaller {
+                    listener: &listener,
+                    is_waiting,
+                };
+                bootstrap::run(start, &servers, &registry, caller, drop).await
+            }));
     }
 
     /// Waits for the running bootstrap, if there is one. Its result is the new view, or `Ok(None)`

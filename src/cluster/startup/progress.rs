@@ -95,6 +95,10 @@ impl Listener {
         }
     }
 
+    pub(crate) fn has_callback(&self) -> bool {
+        self.callback.is_some()
+    }
+
     pub(crate) fn set_observer(
         &mut self,
         observer: impl Fn(&ConnectProgress) + Send + Sync + 'static,

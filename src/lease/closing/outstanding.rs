@@ -59,7 +59,7 @@ impl OutstandingOperations {
         are_gone && self.unreleased_until.load(SeqCst) <= clock::now().as_nanos()
     }
 
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         // Read `finished` first, so that every operation seen finishing is also seen starting.
         let finished: u64 = self
             .stripes

@@ -6,7 +6,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use parking_lot::{Mutex, MutexGuard};
 use ringlock_ring::NodeIndex;
@@ -30,7 +30,7 @@ use crate::proto::operation::running::{Outcome, Running};
 use crate::proto::quorum::Placement;
 use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
-use crate::runtime::task::keep_waker;
+use crate::runtime::wake::CallerWaker;
 use crate::telemetry::events;
 
 /// One operation of a lease in flight.
@@ -49,7 +49,7 @@ struct Core {
     /// Whether a thread is executing the driver's actions. Synchronous replies re-enter `feed`.
     is_sending: bool,
     outcome: Option<Outcome>,
-    waker: Option<Waker>,
+    waker: Option<CallerWaker>,
     /// Held by a renewal until its outcome. Boxed to keep attempts small.
     slot: Option<Box<RenewalSlot>>,
 }
@@ -268,7 +268,7 @@ impl Future for OperationFuture {
             self.is_over = true;
             return Poll::Ready(Some(outcome));
         }
-        keep_waker(&mut core.waker, context);
+        CallerWaker::register(&mut core.waker, context);
         Poll::Pending
     }
 }

@@ -4,7 +4,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use ringlock_ring::NodeIndex;
 
@@ -20,7 +20,7 @@ use crate::proto::operation::acquire::{Denied, Grant, created_no_entry};
 use crate::proto::operation::owner_attempt::OwnerAttempt;
 use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
-use crate::runtime::task::keep_waker;
+use crate::runtime::wake::CallerWaker;
 
 /// A ticket flag that distinguishes the reply to an attempt from the reply to a release.
 const ATTEMPT: u32 = 1 << 16;
@@ -88,7 +88,7 @@ impl Future for OwnerFuture {
             return Poll::Ready(None);
         };
         let Some(outcome) = verdict.outcome.take() else {
-            keep_waker(&mut verdict.waker, context);
+            CallerWaker::register(&mut verdict.waker, context);
             return Poll::Pending;
         };
         state.phase = Phase::Held(None);
@@ -181,7 +181,7 @@ fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
         });
     }
     drop(state);
-    waker.into_iter().for_each(Waker::wake);
+    waker.into_iter().for_each(CallerWaker::wake);
 }
 
 /// Abandons the attempt, and releases the entry that the owner may have created.

@@ -20,7 +20,7 @@ use crate::proto::node::message::{Answer, NodeErrorKind, Request};
 use crate::proto::operation::release::{ReleaseOutcome, ReleaseRetry, ReleaseStep, ReleaseVotes};
 use crate::proto::quorum::Placement;
 use crate::proto::time::{Instant, with_slew_margin};
-use crate::runtime::task::keep_waker;
+use crate::runtime::wake::CallerWaker;
 use crate::telemetry::{events, handles};
 
 /// The maximum number of releases that wait for a retry (R1). Further ones are abandoned, and the
@@ -66,7 +66,7 @@ impl Lease {
         }
         let polled = self.on_release(|release, placement| {
             let Some(outcome) = release.votes.outcome(placement) else {
-                keep_waker(&mut release.waker, context);
+                CallerWaker::register(&mut release.waker, context);
                 return Poll::Pending;
             };
             Poll::Ready(outcome)

@@ -11,6 +11,7 @@ pub(crate) mod former_primaries;
 pub(crate) mod handshake;
 pub(crate) mod locators;
 mod login;
+mod lookup;
 pub(crate) mod sentinel;
 pub(crate) mod server_info;
 pub(crate) mod stream;

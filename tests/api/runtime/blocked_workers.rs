@@ -1,12 +1,25 @@
-//! Leases are renewed while the application blocks a thread.
+//! Leases are renewed whatever the application does to its runtime.
 
 use std::sync::mpsc;
 
-use ringlock::{Guard, Loss, Router};
+use parking_lot::Mutex;
+use ringlock::{Change, Guard, Init, Loss, NodeConfig, Password, Router, blocking};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_TTL, Cluster, KEY, RENEWED_TTL, TEST_TIMEOUT, ms, wait_until,
+    ARMS, Arm, BRIEF_TTL, Cluster, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, ms, wait_until,
 };
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle, Runtime};
+
+/// Returns both flavors of runtime, each with one worker and one blocking thread.
+fn smallest_runtimes() -> [Runtime; 2] {
+    [Builder::new_current_thread(), Builder::new_multi_thread()].map(|mut builder| {
+        builder
+            .worker_threads(1)
+            .max_blocking_threads(1)
+            .enable_all()
+            .build()
+            .unwrap()
+    })
+}
 
 /// Blocks the thread until `guard` has been renewed three times.
 fn block_through_renewals(guard: &Guard) {
@@ -24,7 +37,6 @@ async fn a_closure_may_block_at_any_point() {
         let cluster = Cluster::start(arm, 3);
         let call = cluster.router(3).await.acquire(KEY).ttl(RENEWED_TTL);
         let scope = call.with(async |guard| {
-            // The grant has just woken the scheduler into this worker's LIFO slot.
             block_through_renewals(guard);
             // This worker polls the timers, while the other sleeps.
             tokio::time::sleep(ms(20)).await;
@@ -34,7 +46,7 @@ async fn a_closure_may_block_at_any_point() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn max_hold_frees_the_key_of_a_blocked_holder() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let call = cluster.router(1).await.acquire(KEY).max_hold(BRIEF_TTL);
@@ -48,41 +60,126 @@ async fn max_hold_frees_the_key_of_a_blocked_holder() {
     assert_eq!(holder.await.unwrap(), Some(Loss::MaxHold));
 }
 
-/// The guide's recipe.
 #[test]
-fn a_router_on_its_own_runtime_outlasts_a_fully_blocked_one() {
-    let cluster = Cluster::start(Arm::Redis, 1);
-    let locks = Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .unwrap();
-    let router = locks.block_on(cluster.router(1));
-    let application = Builder::new_current_thread().enable_all().build().unwrap();
-    let scope = router
-        .acquire(KEY)
-        .ttl(RENEWED_TTL)
-        .with(async |guard| block_through_renewals(guard));
-    application.block_on(scope).unwrap();
+fn a_router_reconnects_by_name_while_every_thread_is_blocked() {
+    for runtime in smallest_runtimes() {
+        let (server, port) = RedisServer::start_on_tcp(&[]);
+        let builder = Router::builder().node("a", format!("redis://localhost:{port}"));
+        let router = runtime.block_on(builder.init(Init::Now).connect()).unwrap();
+        let (_resume, resumed) = mpsc::channel::<()>();
+        runtime.spawn_blocking(move || resumed.recv());
+        let mut client = server.client();
+        let scope = router
+            .acquire(KEY)
+            .ttl(RENEWED_TTL)
+            .with(async move |guard| {
+                let killed = redis::cmd("CLIENT")
+                    .arg(&["KILL", "TYPE", "normal"])
+                    .query::<u32>(&mut client);
+                assert!(killed.unwrap() > 0);
+                block_through_renewals(guard);
+            });
+        runtime.block_on(runtime.spawn(scope)).unwrap().unwrap();
+    }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tasks_do_not_accumulate_while_all_workers_block() {
-    let _router = Router::in_memory(1).await.unwrap();
-    let (entered, blocked) = mpsc::channel();
-    let _resume = [(); 2].map(|()| {
-        let (entered, (resume, resumed)) = (entered.clone(), mpsc::channel::<()>());
-        tokio::spawn(async move {
-            entered.send(()).unwrap();
-            resumed.recv()
-        });
-        blocked.recv().unwrap();
-        resume
+#[test]
+fn a_lease_moves_to_a_new_owner_while_its_runtime_stands_still() {
+    let (cluster, [idle, operator]) = (Cluster::start(Arm::Redis, 2), smallest_runtimes());
+    let connect = || {
+        cluster
+            .builder()
+            .ttl(RENEWED_TTL)
+            .max_ttl(RENEWED_TTL)
+            .connect()
+    };
+    let router = idle.block_on(connect()).unwrap();
+    let guard = idle
+        .block_on(router.acquire(KEY).keep_alive().into_future())
+        .unwrap();
+    let node = router.route(KEY).unwrap().owner.to_string();
+    operator.block_on(async {
+        let rebalancer = connect().await.unwrap().rebalancer();
+        let plan = rebalancer.plan([Change::Remove { node }]).await.unwrap();
+        rebalancer.apply(&plan, |_| {}).await.unwrap();
     });
-    std::thread::sleep(ms(1_000));
-    // The two that block, the router's two with one successor each, and one that wakes a worker.
-    let tasks = tokio::runtime::Handle::current()
-        .metrics()
-        .num_alive_tasks();
-    assert!(tasks <= 7, "{tasks}");
+    block_through_renewals(&guard);
+    assert_eq!((guard.loss(), router.view().len()), (None, 1));
+}
+
+/// As a router in a `static` does with several tests.
+#[test]
+fn a_router_outlives_the_runtime_that_created_it() {
+    for arm in ARMS {
+        let cluster = Cluster::start(arm, 3);
+        let [first, second] = smallest_runtimes();
+        let router = first.block_on(cluster.router(3));
+        let lock = |key| {
+            router
+                .acquire(key)
+                .ttl(RENEWED_TTL)
+                .keep_alive()
+                .into_future()
+        };
+        let earlier = first.block_on(lock("earlier")).unwrap();
+        drop(first);
+        block_through_renewals(&second.block_on(lock("later")).unwrap());
+        assert_eq!(earlier.loss(), None, "{arm:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn callbacks_use_the_applications_runtime_and_delay_no_lease() {
+    let (cluster, server) = (Cluster::start(Arm::Redis, 1), RedisServer::start());
+    let holder = blocking::Router::build(cluster.builder()).unwrap();
+    let guard = cluster
+        .router(1)
+        .await
+        .acquire(KEY)
+        .ttl(RENEWED_TTL)
+        .keep_alive()
+        .await
+        .unwrap();
+    let callback = || {
+        let ((entered, calls), (resume, resumed)) = (mpsc::channel(), mpsc::channel::<()>());
+        let resumed = Mutex::new(resumed);
+        let hang = move || {
+            let _ = entered.send(Handle::current().id());
+            let _ = resumed.lock().recv();
+        };
+        (hang, calls, resume)
+    };
+    let ((provide, logins, _resume), (report, reports, _resume_too)) = (callback(), callback());
+    let password = Password::from_fn(move || {
+        tokio::task::block_in_place(&provide);
+        Ok("secret".into())
+    });
+    let builder =
+        Router::builder().node_config(NodeConfig::new("a", server.admin_url()).password(password));
+    let _connecting = builder
+        .on_progress(move |_| report())
+        .connect_lazy()
+        .unwrap();
+    for calls in [logins, reports] {
+        assert_eq!(
+            calls.recv_timeout(4 * TEST_TIMEOUT),
+            Ok(Handle::current().id())
+        );
+    }
+    block_through_renewals(&guard);
+    drop(holder.try_acquire("other").lock().unwrap());
+}
+
+#[test]
+fn calls_in_block_on_need_no_worker() {
+    let (cluster, [_, runtime]) = (Cluster::start(Arm::Redis, 1), smallest_runtimes());
+    let router = runtime.block_on(cluster.router(1));
+    let (resume, resumed) = mpsc::channel();
+    let worker = runtime.spawn(async move { resumed.recv_timeout(4 * TEST_TIMEOUT) });
+    let calls = (0..24_u64).map(|key| router.with(key, async |_| ()));
+    runtime
+        .block_on(futures_util::future::try_join_all(calls))
+        .unwrap();
+    resume.send(()).expect("the worker is still blocked");
+    runtime.block_on(worker).unwrap().unwrap();
 }

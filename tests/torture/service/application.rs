@@ -23,14 +23,14 @@ pub(super) const LOAD_TIME: Duration = Duration::from_secs(15);
 pub(super) const HOT_PERMITS: u16 = 2;
 
 /// Work that outlasts a lease which is not renewed.
-const LONG_WORK: Duration = Duration::from_secs(4);
+pub(super) const LONG_WORK: Duration = Duration::from_secs(4);
 
 /// A call starves if it waits this long. Its fair wait is below 0.3 s.
 const STARVATION_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 const JOB_INTERVAL: Duration = Duration::from_millis(20);
 
-const MODES: [&str; 2] = ["sharded", "quorum"];
+pub(super) const MODES: [&str; 2] = ["sharded", "quorum"];
 
 #[derive(Clone, Copy)]
 enum Habit {
@@ -95,14 +95,8 @@ impl Application {
         }
     }
 
-    /// Returns a key that starts with `prefix` and stays available throughout the round.
     fn key(&self, prefix: &str) -> String {
-        let is_available = |key: &String| {
-            let route = self.router.route(key).unwrap();
-            route.quorum > 1 || Some(&*route.owner) != self.dying_node.as_deref()
-        };
-        let mut keys = (0..1_000).map(|number| format!("{prefix}/{number}"));
-        keys.find(is_available).unwrap()
+        available_key(&self.router, prefix, self.dying_node.as_deref())
     }
 
     async fn work(&self, key: &str, held: &Held, time: Duration) {
@@ -232,4 +226,14 @@ impl Application {
             Err(error) => (self.ledger).report(Finding::FreeKeyRefused, format!("{error:#}")),
         }
     }
+}
+
+/// Returns a key that starts with `prefix` and stays available throughout the round.
+pub(super) fn available_key(router: &Router, prefix: &str, dying_node: Option<&str>) -> String {
+    let is_available = |key: &String| {
+        let route = router.route(key).unwrap();
+        route.quorum > 1 || Some(&*route.owner) != dying_node
+    };
+    let mut keys = (0..1_000).map(|number| format!("{prefix}/{number}"));
+    keys.find(is_available).unwrap()
 }

@@ -142,7 +142,7 @@ pub(crate) fn timeout() -> NodeError {
 }
 
 pub(crate) fn closed() -> NodeError {
-    let message = "the router was shut down, or the runtime that created it has ended";
+    let message = "the router was shut down, or its background tasks have ended";
     NodeError::new(NodeErrorKind::Closed, message)
 }
 

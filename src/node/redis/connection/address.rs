@@ -2,20 +2,27 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use crate::config::credentials::CredentialsFile;
 use crate::config::node_url::{self, Endpoint, Login, NodeUrl};
 use crate::config::{NodeConfig, Password, TlsConfig};
 use crate::node::redis::options::RedisOptions;
 
+/// The most calls of a password callback that run for one node at a time.
+const MAX_PASSWORD_CALLS: usize = 8;
+
 /// A server, as a node's URL and options name it.
 pub(crate) struct Address {
     pub(crate) target: ConnectTarget,
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
+    /// Limits the threads that a hanging password callback can occupy.
+    pub(super) password_calls: Arc<Semaphore>,
     /// Where to reload the credentials from.
     pub(super) later_login: Option<CredentialsFile>,
     /// The configured entry with the same address, whose credentials are tried too.
@@ -110,6 +117,7 @@ impl Address {
             target,
             username: self.username.clone(),
             password: self.password.clone(),
+            password_calls: Arc::clone(&self.password_calls),
             later_login: self.later_login.clone(),
             entry_at_address: self.entry_at_address.clone(),
             is_sentinel: self.is_sentinel,
@@ -190,6 +198,7 @@ impl Address {
             target,
             username,
             password,
+            password_calls: Arc::new(Semaphore::new(MAX_PASSWORD_CALLS)),
             later_login: options.later_login.clone(),
             entry_at_address: options.entry_at_address.clone(),
             is_sentinel: false,

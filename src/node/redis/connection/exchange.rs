@@ -57,8 +57,7 @@ impl<'a> Exchange<'a> {
             has_answered: false,
             is_unverified: false,
         };
-        attempt.set_step("the server does not answer the login");
-        exchange.log_in().await?;
+        exchange.log_in(attempt).await?;
         Ok(exchange)
     }
 
@@ -141,17 +140,22 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    async fn log_in(&mut self) -> Result<(), NodeError> {
+    async fn log_in(&mut self, attempt: &Attempt) -> Result<(), NodeError> {
         let denied = |problem| NodeError::new(NodeErrorKind::Denied, problem);
         let mut refusal = None;
         // Read again for every connection, because they may have changed.
         for current in self.address.credentials().map_err(denied)? {
             let user = current.username.as_deref();
+            attempt.set_step("the password provider does not return");
             let logins = match (&current.password, user) {
-                (Some(password), _) => password.logins(user),
+                (Some(password), _) => Some(self.address.logins(password, user).await),
                 // A user without a password is still that user, and never the default user.
-                (None, Some(_)) => Password::written("").logins(user),
-                (None, None) => return self.greet(None).await.map(drop),
+                (None, Some(_)) => Some(Password::written("").logins(user)),
+                (None, None) => None,
+            };
+            attempt.set_step("the server does not answer the login");
+            let Some(logins) = logins else {
+                return self.greet(None).await.map(drop);
             };
             let logins = logins.unwrap_or_else(|problem| {
                 refusal.get_or_insert(denied(problem));

@@ -4,9 +4,15 @@
 //! be in the file by now, or in an entry with the same address. For a configured node, an edited
 //! file adds credentials to try.
 
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use crate::config::node_url::Login;
 use crate::config::{NodeConfig, Password, expand_variables};
 use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::options::RedisOptions;
+use crate::runtime::application::ApplicationContext;
 
 /// The URL parameters with the credentials for sentinels.
 const SENTINEL_LOGIN: &str = "sentinel_user and sentinel_password";
@@ -50,6 +56,29 @@ impl Address {
         all.sort_by_key(|it| it.password.is_none());
         all.dedup_by_key(|it| (it.username.clone(), it.password.clone()));
         Ok(all)
+    }
+
+    /// Reads `password`. A callback gets a thread of its own, because it may block.
+    pub(super) async fn logins(
+        &self,
+        password: &Password,
+        user: Option<&str>,
+    ) -> Result<Vec<Login>, String> {
+        if !password.is_callback() {
+            return password.logins(user);
+        }
+        let slot = Arc::clone(&self.password_calls).acquire_owned().await;
+        let (password, user) = (password.clone(), user.map(str::to_owned));
+        let (application, (sender, logins)) = (ApplicationContext::current(), oneshot::channel());
+        let call = move || {
+            let _slot = slot;
+            let _ = sender.send(application.call(|| password.logins(user.as_deref())));
+        };
+        let thread = std::thread::Builder::new().name("ringlock-login".into());
+        thread
+            .spawn(call)
+            .map_err(|error| format!("cannot start a thread for the password provider: {error}"))?;
+        logins.await.map_err(|_| "the password provider panicked")?
     }
 
     /// Returns the credentials that the address was created with.

@@ -15,6 +15,7 @@ use tokio::net::{UnixStream, unix};
 use crate::clock;
 use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::{Attempt, staggered};
+use crate::node::redis::connection::lookup;
 use crate::proto::node::message::NodeErrorKind;
 
 /// How long a host's addresses are tried before they are looked up again, so
@@ -130,15 +131,13 @@ async fn open_tls(
 /// Tries the addresses of a host, as long as the attempt lasts.
 async fn open_tcp(host: &str, port: u16, attempt: &Attempt) -> io::Result<TcpStream> {
     loop {
-        let until = clock::now() + DNS_RETRY_DELAY;
-        let opened = clock::within(Some(until), async {
-            attempt.set_step("the DNS lookup timed out");
-            let found = tokio::net::lookup_host((host, port))
-                .await
-                .inspect_err(|error| attempt.record_error(error))?;
-            attempt.set_step("the server does not accept connections");
-            open_any(interleave_families(found), attempt).await
-        });
+        attempt.set_step("the DNS lookup timed out");
+        let found = lookup::resolve(host, port)
+            .await
+            .inspect_err(|error| attempt.record_error(error))?;
+        attempt.set_step("the server does not accept connections");
+        let opened = open_any(interleave_families(found.into_iter()), attempt);
+        let opened = clock::within(Some(clock::now() + DNS_RETRY_DELAY), opened);
         if let Some(opened) = opened.await {
             let stream = opened?;
             // A lock is one small packet each way: never wait for more.

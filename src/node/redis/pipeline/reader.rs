@@ -56,6 +56,7 @@ use crate::node::redis::pipeline::writer::{Writer, has_stale_stamp};
 use crate::node::redis::resp::parser::Malformed;
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::{Instant, with_drift_margin};
+use crate::runtime::wake::Relay;
 use crate::telemetry::events;
 
 /// The minimum free capacity of the inbox before a read.
@@ -92,6 +93,7 @@ pub(crate) struct ConnectionReader<'a> {
     in_flight: VecDeque<CommandGroup>,
     inbox: Inbox,
     answers: Completions,
+    relay: Relay,
 }
 
 impl<'a> ConnectionReader<'a> {
@@ -139,6 +141,7 @@ impl<'a> ConnectionReader<'a> {
             in_flight: VecDeque::new(),
             inbox: Inbox::default(),
             answers: Completions::new(),
+            relay: Relay::new().await,
         };
         // B13: a push during the handshake makes the handshake's INFO stale.
         if is_unverified {
@@ -292,6 +295,7 @@ impl<'a> ConnectionReader<'a> {
         self.inbox.bytes.shrink_to(READ_SIZE);
         self.in_flight.shrink_to_fit();
         self.answers.shrink_to_fit();
+        self.relay.shrink();
         self.trust.shrink();
         self.pipeline.shrink();
     }
@@ -333,6 +337,8 @@ impl<'a> ConnectionReader<'a> {
         self.count = completion.count;
         if let Some(status) = &completion.status {
             self.status = status.clone();
+            // A recheck that becomes necessary now must not look like a late timer.
+            self.recheck_at = self.recheck_at.max(now);
             if !self.pipeline.member_check.lock().on_status(status) {
                 outcome = Err(NodeError::another_member());
             }
@@ -346,7 +352,7 @@ impl<'a> ConnectionReader<'a> {
         completion.clock_hold = self.clock_monitor.hold();
         self.pipeline.apply_completion(completion, now);
         self.shrink_at.get_or_insert(now + SHRINK_DELAY);
-        deliver(&mut answers);
+        self.relay.batch(|| deliver(&mut answers));
         self.answers = answers;
         outcome
     }

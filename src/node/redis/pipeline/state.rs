@@ -325,6 +325,8 @@ impl Pipeline {
     pub(crate) fn fail(&self, error: &NodeError) {
         let mut state = self.state.lock();
         let failed = state.queue.take_all();
+        // No timer runs between two attempts, so an old one would be taken for a stall.
+        state.timer = None;
         state.connection = ConnectionState::Down(error.clone());
         self.meter.queue.set(0);
         drop(state);
@@ -522,4 +524,18 @@ fn take_over(sent: &mut VecDeque<CommandGroup>, in_flight: &mut VecDeque<Command
 /// socket is full or broken.
 fn give_up(_: io::Error) -> usize {
     0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The timer would fire after the pause between two attempts, and count as a stall.
+    #[test]
+    fn no_timer_outlives_a_failed_attempt_to_connect() {
+        let (pipeline, due) = (Pipeline::default(), Some(clock::now()));
+        assert_eq!(pipeline.task_input(&mut VecDeque::new(), due).timer, due);
+        pipeline.fail(&closed());
+        assert_eq!(pipeline.task_input(&mut VecDeque::new(), None).timer, None);
+    }
 }

@@ -96,7 +96,10 @@ impl<'a> TrackingConnection<'a> {
             self.ask().await?;
             let stalled_at = self.asked.front().map(|&(_, at)| at + REPLY_TIMEOUT);
             let due = {
-                let state = self.tracker.state.lock();
+                let mut state = self.tracker.state.lock();
+                state.is_flushing &= stalled_at.is_some()
+                    || state.absent.next_sweep().is_some()
+                    || state.queues.pending_removals > 0;
                 [state.hints.next_reread_at(), state.absent.next_sweep()]
             };
             let ends_at = stalled_at.unwrap_or(self.idle_at);

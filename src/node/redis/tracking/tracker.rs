@@ -20,6 +20,7 @@ use crate::proto::lease::{Key, RecallId};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::node::wait_queue::{WaiterId, WaiterProfile};
 use crate::proto::time::Instant;
+use crate::runtime::exit::Flush;
 use crate::runtime::fork::ProcessOrigin;
 use crate::telemetry::events;
 
@@ -73,6 +74,9 @@ pub(super) struct State {
     /// Whether the server's refusal of client tracking has been reported.
     pub(super) is_refusal_reported: bool,
     pub(super) is_closed: bool,
+    is_connected: bool,
+    /// The process may be about to exit, and waits until the server tracks no absent key for it.
+    pub(super) is_flushing: bool,
 }
 
 /// A command that is sent to the server.
@@ -116,6 +120,8 @@ impl State {
             unavailable_until: Instant::default(),
             is_refusal_reported: false,
             is_closed: false,
+            is_connected: false,
+            is_flushing: false,
         }
     }
 
@@ -126,10 +132,12 @@ impl State {
     pub(super) fn on_connect(&mut self) {
         self.is_refusal_reported = false;
         self.is_unreachable = false;
+        self.is_connected = true;
     }
 
     /// Forgets everything that depended on the connection.
     pub(super) fn on_disconnect(&mut self) {
+        (self.is_connected, self.is_flushing) = (false, false);
         self.hints.forget();
         self.recalls.lost();
         self.queues.on_disconnect();
@@ -251,10 +259,11 @@ impl Tracker {
     /// Returns the absent keys that the server should stop tracking now.
     pub(super) fn take_unused_keys(&self, now: Instant) -> Vec<Vec<u8>> {
         let mut state = self.state.lock();
-        if state.is_closed {
-            return std::mem::take(&mut state.absent).all();
-        }
-        let names = state.absent.take_unused(now);
+        let names = if state.is_closed || state.is_flushing {
+            std::mem::take(&mut state.absent).all()
+        } else {
+            state.absent.take_unused(now)
+        };
         // The invalidation that follows must not be taken for a new waiter.
         for name in &names {
             if let Some(Ok(key)) = name.strip_prefix(&*self.waiter_hint_prefix).map(Key::new) {
@@ -371,6 +380,18 @@ impl Tracker {
         {
             self.watchlist.notify(&key, WatchEvent::Changed);
         }
+    }
+}
+
+impl Flush for Tracker {
+    fn start_flush(&self) {
+        let mut state = self.state.lock();
+        state.is_flushing = state.is_connected;
+        self.changed.notify_one();
+    }
+
+    fn is_flushed(&self) -> bool {
+        !self.state.lock().is_flushing
     }
 }
 

@@ -1,0 +1,182 @@
+//! Compares two builds of this program, which differ in their version of ringlock.
+//!
+//! Each turn has new servers and a new process, which prints one figure or fails its own checks.
+
+#![allow(clippy::print_stdout, reason = "it reports")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a failed benchmark stops"
+)]
+
+mod locks;
+mod permits;
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use ringlock::{Init, Router, RouterBuilder};
+use ringlock_servers::process::{ServerProcess, free_port};
+use ringlock_servers::proxy::{Mode, Proxy};
+
+const HOST: &str = "127.0.0.1";
+
+/// The variable that makes a turn use `on_current_runtime`.
+const ON_CURRENT_RUNTIME: &str = "RINGLOCK_BENCH_CURRENT_RUNTIME";
+
+#[derive(Clone, Copy)]
+enum Load {
+    Scope { tasks: usize },
+    Wait,
+    Idle,
+    Leases,
+    Saturation { routers: usize },
+    Burst { routers: usize },
+}
+
+/// The name, the unit, the servers, the rounds and the load of each scene.
+const SCENES: [(&str, &str, usize, usize, Load); 10] = [
+    ("scope-1", "locks/s", 1, 7, Load::Scope { tasks: 1 }),
+    ("scope-16", "locks/s", 1, 7, Load::Scope { tasks: 16 }),
+    ("scope-256", "locks/s", 1, 7, Load::Scope { tasks: 256 }),
+    ("wait", "µs", 1, 5, Load::Wait),
+    ("idle", "wake-ups/s", 1, 1, Load::Idle),
+    ("leases", "leases kept", 3, 1, Load::Leases),
+    (
+        "permits-1",
+        "% in use",
+        1,
+        3,
+        Load::Saturation { routers: 1 },
+    ),
+    (
+        "permits-6",
+        "% in use",
+        1,
+        3,
+        Load::Saturation { routers: 6 },
+    ),
+    ("burst-1", "ms", 1, 3, Load::Burst { routers: 1 }),
+    ("burst-6", "ms", 1, 3, Load::Burst { routers: 6 }),
+];
+
+fn main() {
+    let arguments: Vec<_> = std::env::args().collect();
+    match &arguments[..] {
+        [_, mode, scene, urls @ ..] if mode == "turn" => {
+            let (.., load) = SCENES.into_iter().find(|it| it.0 == scene).unwrap();
+            println!("{}", measure(load, urls));
+        }
+        [latest, mode, earlier, wanted @ ..] if mode == "compare" => {
+            compare(earlier, latest, wanted)
+        }
+        _ => panic!("run this program through scripts/compare.sh"),
+    }
+}
+
+fn compare(earlier: &str, latest: &str, wanted: &[String]) {
+    for prefix in wanted {
+        let names = SCENES.map(|it| it.0);
+        assert!(
+            names.iter().any(|it| it.starts_with(prefix)),
+            "{prefix} is none of {names:?}"
+        );
+    }
+    for (scene, unit, servers, rounds, load) in SCENES {
+        if !wanted.is_empty() && !wanted.iter().any(|it| scene.starts_with(it)) {
+            continue;
+        }
+        let mut contenders = vec![
+            ("earlier commit", earlier, false),
+            ("this checkout", latest, false),
+        ];
+        if matches!(load, Load::Scope { .. } | Load::Wait) {
+            contenders.push(("on_current_runtime", latest, true));
+        }
+        let mut figures = vec![Vec::new(); contenders.len()];
+        for round in 0..rounds {
+            for index in (0..contenders.len()).map(|it| (it + round) % contenders.len()) {
+                let (_, program, uses_option) = contenders[index];
+                let mut command = Command::new(program);
+                command
+                    .args(["turn", scene])
+                    .envs(uses_option.then_some((ON_CURRENT_RUNTIME, "1")));
+                figures[index].push(turn(command, servers, load));
+            }
+        }
+        println!("{scene} ({unit}; rounds: {rounds})");
+        for ((name, ..), own) in contenders.iter().zip(&figures) {
+            let mut ratios: Vec<_> = own.iter().zip(&figures[0]).map(|(a, b)| a / b).collect();
+            let (figure, ratio) = (median(&mut own.clone()), median(&mut ratios));
+            println!(
+                "  {name:20} {figure:9.1}   ratio {ratio:.2} ({:.2} to {:.2})",
+                ratios[0],
+                ratios[rounds - 1]
+            );
+        }
+    }
+}
+
+/// Runs `command` on new servers, and returns the figure that it prints.
+fn turn(mut command: Command, servers: usize, load: Load) -> f64 {
+    let is_distant = matches!(load, Load::Saturation { .. } | Load::Burst { .. });
+    let start = |_| {
+        let (folder, port) = (tempfile::tempdir().unwrap(), free_port(HOST).to_string());
+        let program = std::env::var("RINGLOCK_REDIS_SERVER").unwrap_or("redis-server".into());
+        let mut server = ServerProcess::new(program, folder.path());
+        let is_ready = || ringlock_servers::connect(&folder.path().join("redis.sock")).map(drop);
+        let options = ["--bind", HOST, "--port", &port, "--save", ""];
+        server
+            .start(&options, Duration::from_secs(30), is_ready)
+            .unwrap();
+        let address = format!("{HOST}:{port}");
+        let proxy =
+            is_distant.then(|| Proxy::tcp(&address, Mode::Slow(permits::ROUND_TRIP / 2)).unwrap());
+        command.arg(
+            proxy
+                .as_ref()
+                .map_or(format!("redis://{address}"), Proxy::url),
+        );
+        (proxy, server, folder)
+    };
+    let _servers: Vec<_> = (0..servers).map(start).collect();
+    let output = command.stderr(Stdio::inherit()).output().unwrap();
+    assert!(output.status.success(), "{command:?} failed");
+    String::from_utf8_lossy(&output.stdout)
+        .trim()
+        .parse()
+        .unwrap()
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn measure(load: Load, urls: &[String]) -> f64 {
+    let connect = async || builder(urls).connect().await.unwrap();
+    match load {
+        Load::Scope { tasks } => locks::throughput(connect().await, tasks).await,
+        Load::Wait => tokio::spawn(locks::median_wait(connect().await))
+            .await
+            .unwrap(),
+        Load::Idle => locks::idle_wake_ups(connect().await).await,
+        Load::Leases => locks::leases_kept(connect().await).await,
+        Load::Saturation { routers } => permits::share_in_use(urls, routers).await,
+        Load::Burst { routers } => permits::recovery_time(urls, routers).await,
+    }
+}
+
+fn builder(urls: &[String]) -> RouterBuilder {
+    let nodes = urls.iter().zip('a'..);
+    let builder = nodes.fold(Router::builder().init(Init::Now), |builder, (url, name)| {
+        builder.node(name, url)
+    });
+    #[cfg(feature = "latest")]
+    if std::env::var_os(ON_CURRENT_RUNTIME).is_some() {
+        return builder.on_current_runtime();
+    }
+    builder
+}
+
+/// Sorts `values`, and returns the middle one.
+fn median(values: &mut [f64]) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}

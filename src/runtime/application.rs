@@ -1,0 +1,50 @@
+//! The application's context, carried over to the threads on which ringlock works for it.
+
+use tokio::runtime::Handle;
+use tracing::instrument::WithSubscriber;
+use tracing::subscriber::NoSubscriber;
+use tracing::{Dispatch, dispatcher};
+
+use crate::runtime::task::Boxed;
+
+tokio::task_local! {
+    static CURRENT: ApplicationContext;
+}
+
+/// The runtime and the `tracing` subscriber of the code that created a router.
+#[derive(Clone, Debug)]
+pub(crate) struct ApplicationContext {
+    pub(crate) runtime: Option<Handle>,
+    /// `None` selects the global subscriber, which may be installed later.
+    subscriber: Option<Dispatch>,
+}
+
+impl ApplicationContext {
+    /// Returns the context of the current background task, or else of the current thread.
+    pub(crate) fn current() -> Self {
+        CURRENT.try_with(Self::clone).unwrap_or_else(|_| Self {
+            runtime: Handle::try_current().ok(),
+            subscriber: dispatcher::get_default(|it| {
+                (!it.is::<NoSubscriber>()).then(|| it.clone())
+            }),
+        })
+    }
+
+    /// Returns a future that runs `work` in this context.
+    pub(crate) fn attach<T>(&self, work: impl Future<Output = T> + Send + 'static) -> Boxed<T> {
+        let work = CURRENT.scope(self.clone(), work);
+        match self.subscriber.clone() {
+            Some(subscriber) => Box::pin(work.with_subscriber(subscriber)),
+            None => Box::pin(work),
+        }
+    }
+
+    /// Runs a callback of the application. The tasks that it spawns run on the application's runtime.
+    pub(crate) fn call<T>(&self, callback: impl FnOnce() -> T) -> T {
+        let _entered = self.runtime.as_ref().map(Handle::enter);
+        match &self.subscriber {
+            Some(subscriber) => dispatcher::with_default(subscriber, callback),
+            None => callback(),
+        }
+    }
+}

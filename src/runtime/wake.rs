@@ -1,0 +1,128 @@
+//! Wakes the application's runtime once for a batch of replies.
+//!
+//! A task that is woken from another thread goes through its runtime's shared queue. That can cost
+//! a system call each time, and a busy runtime takes only one task from there in a few dozen. So a
+//! connection collects the wakers, and spawns one task that wakes them inside their runtime.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, RawWakerVTable, Waker};
+
+use parking_lot::Mutex;
+use tokio::runtime::{Handle, Id};
+
+use crate::runtime::application::ApplicationContext;
+
+/// For fewer callers, the extra task would cost more than it saves.
+const MIN_RELAYED: usize = 3;
+
+thread_local! {
+    /// The callers that have been woken inside [`Relay::batch`].
+    static BATCH: RefCell<Option<Vec<CallerWaker>>> = const { RefCell::new(None) };
+}
+
+/// The waker of a call that awaits a reply.
+#[derive(Debug)]
+pub(crate) struct CallerWaker {
+    waker: Waker,
+    runtime: Option<Id>,
+}
+
+impl CallerWaker {
+    /// Stores the waker of `context` in `slot`, unless it is there already.
+    pub(crate) fn register(slot: &mut Option<Self>, context: &Context<'_>) {
+        if slot
+            .as_ref()
+            .is_none_or(|it| !it.waker.will_wake(context.waker()))
+        {
+            *slot = Some(Self {
+                waker: context.waker().clone(),
+                runtime: Handle::try_current().ok().map(|it| it.id()),
+            });
+        }
+    }
+
+    /// Wakes the caller now, or at the end of the current batch.
+    pub(crate) fn wake(self) {
+        let mut caller = Some(self);
+        let _ = BATCH.try_with(|batch| {
+            batch
+                .borrow_mut()
+                .as_mut()
+                .map(|it| it.extend(caller.take()))
+        });
+        if let Some(caller) = caller {
+            caller.waker.wake();
+        }
+    }
+}
+
+/// Wakes the callers of one connection.
+pub(crate) struct Relay {
+    /// The runtime that created the router, unless the connection runs there itself.
+    runtime: Option<Handle>,
+    /// Identifies the wakers of tokio's tasks. Other callers, as in `block_on`, have a thread of their
+    /// own, and must not wait for a worker.
+    task_vtable: &'static RawWakerVTable,
+    /// Empty between batches, and kept for its allocation.
+    callers: Vec<CallerWaker>,
+    relayed: Arc<Mutex<Vec<Waker>>>,
+}
+
+impl Relay {
+    /// Must be awaited directly by a background task.
+    pub(crate) async fn new() -> Self {
+        Self {
+            runtime: ApplicationContext::current()
+                .runtime
+                .filter(|it| it.id() != Handle::current().id()),
+            task_vtable: poll_fn(|context| Poll::Ready(context.waker().vtable())).await,
+            callers: Vec::new(),
+            relayed: Arc::default(),
+        }
+    }
+
+    /// Runs `deliver`, and then wakes the callers that it has answered.
+    pub(crate) fn batch(&mut self, deliver: impl FnOnce()) {
+        let Some(runtime) = &self.runtime else {
+            return deliver();
+        };
+        let open = OpenBatch::new(&mut self.callers);
+        deliver();
+        drop(open);
+        let is_its_task = |it: &CallerWaker| {
+            it.runtime == Some(runtime.id()) && std::ptr::eq(it.waker.vtable(), self.task_vtable)
+        };
+        if self.callers.iter().filter(|it| is_its_task(it)).count() >= MIN_RELAYED {
+            let tasks = self.callers.extract_if(.., |it| is_its_task(it));
+            self.relayed.lock().extend(tasks.map(|it| it.waker));
+            // A task per batch, so that one which is stuck behind blocking code delays no later batch.
+            let relayed = Arc::clone(&self.relayed);
+            runtime.spawn(async move { relayed.lock().drain(..).for_each(Waker::wake) });
+        }
+        self.callers.drain(..).for_each(|it| it.waker.wake());
+    }
+
+    /// Frees the capacity that a burst has left.
+    pub(crate) fn shrink(&mut self) {
+        self.callers.shrink_to_fit();
+        self.relayed.lock().shrink_to_fit();
+    }
+}
+
+/// Lends a list to [`BATCH`]. Takes it back even in a panic, because other routers share the thread.
+struct OpenBatch<'a>(&'a mut Vec<CallerWaker>);
+
+impl<'a> OpenBatch<'a> {
+    fn new(callers: &'a mut Vec<CallerWaker>) -> Self {
+        BATCH.set(Some(std::mem::take(callers)));
+        Self(callers)
+    }
+}
+
+impl Drop for OpenBatch<'_> {
+    fn drop(&mut self) {
+        *self.0 = BATCH.take().unwrap_or_default();
+    }
+}
