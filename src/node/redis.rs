@@ -32,6 +32,7 @@ use crate::clock::paused::RealTime;
 use crate::config::node_url::ignored_fields;
 use crate::config::timeouts::{HANDSHAKE_STEPS, step_timeout};
 use crate::config::{Config, NodeConfig, OnDataLoss};
+use crate::error::Error;
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::Reached;
@@ -77,9 +78,25 @@ impl RedisNode {
     /// Returns a sentence fragment that says what is wrong with the URL. It omits the URL, which
     /// may contain a password.
     pub fn new(url: &str, options: RedisOptions) -> Result<Self, String> {
+        Self::on(Executor::on_pool(), url, options)
+    }
+
+    /// Like [`new`](Self::new), with the node's tasks on the current runtime. Tests stall them there.
+    ///
+    /// # Errors
+    /// Like [`new`](Self::new).
+    pub fn on_current_runtime(url: &str, options: RedisOptions) -> Result<Self, String> {
+        Self::on(Executor::on_current_runtime(), url, options)
+    }
+
+    fn on(
+        executor: Result<Executor, Error>,
+        url: &str,
+        options: RedisOptions,
+    ) -> Result<Self, String> {
         let address = parse_address(url, &options)?;
         let name = address.to_string();
-        let executor = Executor::on_pool().map_err(|error| format!("cannot be used: {error:#}"))?;
+        let executor = executor.map_err(|error| format!("cannot be used: {error:#}"))?;
         Ok(Self::start(&name, address, options, executor))
     }
 

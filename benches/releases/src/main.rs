@@ -35,10 +35,11 @@ enum Load {
 }
 
 /// The name, the unit, the servers, the rounds and the load of each scene.
-const SCENES: [(&str, &str, usize, usize, Load); 10] = [
+const SCENES: [(&str, &str, usize, usize, Load); 11] = [
     ("scope-1", "locks/s", 1, 7, Load::Scope { tasks: 1 }),
     ("scope-16", "locks/s", 1, 7, Load::Scope { tasks: 16 }),
     ("scope-256", "locks/s", 1, 7, Load::Scope { tasks: 256 }),
+    ("quorum-256", "locks/s", 3, 5, Load::Scope { tasks: 256 }),
     ("wait", "µs", 1, 5, Load::Wait),
     ("idle", "wake-ups/s", 1, 1, Load::Idle),
     ("leases", "leases kept", 3, 1, Load::Leases),
@@ -152,7 +153,10 @@ fn turn(mut command: Command, servers: usize, load: Load) -> f64 {
 async fn measure(load: Load, urls: &[String]) -> f64 {
     let connect = async || builder(urls).connect().await.unwrap();
     match load {
-        Load::Scope { tasks } => locks::throughput(connect().await, tasks).await,
+        Load::Scope { tasks } => {
+            let router = builder(urls).replicas(urls.len()).connect().await.unwrap();
+            locks::throughput(router, tasks).await
+        }
         Load::Wait => tokio::spawn(locks::median_wait(connect().await))
             .await
             .unwrap(),

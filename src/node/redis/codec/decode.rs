@@ -41,7 +41,7 @@ use ReplyAction::Answer as Is;
 type ReadKey = fn(&Request, &mut Replies<'_>) -> Option<Answer>;
 
 /// One action per request of a group, in order.
-pub(crate) type Actions = SmallVec<[ReplyAction; 4]>;
+pub(crate) type Actions = SmallVec<[ReplyAction; 16]>;
 
 /// Checks that a script's reply is a list of `len` that starts with the mark, and returns the rest.
 /// Returns `None` for any other reply.
@@ -177,7 +177,7 @@ fn set(
         values.next()?;
     }
     // The counts before and after each slot's requests.
-    let mut counts: SmallVec<[(u64, u64); 1]> = SmallVec::with_capacity(slots.len());
+    let mut counts: SmallVec<[(u64, u64); 16]> = SmallVec::with_capacity(slots.len());
     for (_, taken) in slots {
         let last = match values.next()? {
             Value::Int(last) => u64::try_from(last).ok()?,

@@ -263,7 +263,7 @@ struct KeySet(SmallVec<[u64; KeySet::INLINE]>);
 
 impl KeySet {
     /// The number of buckets that need no allocation.
-    const INLINE: usize = 8;
+    const INLINE: usize = 32;
 
     /// Marks an empty bucket. No key has this hash.
     const FREE: u64 = 0;
