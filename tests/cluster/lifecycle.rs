@@ -112,10 +112,13 @@ async fn refused_by(router: &Router, key: &str, node: &str) -> Error {
 }
 
 fn short(builder: RouterBuilder) -> RouterBuilder {
-    builder.ttl(ms(200)).configure(|config| {
-        config.router.max_ttl = MAX_TTL;
-        config.router.view_lease = VIEW_LEASE;
-    })
+    builder
+        .on_current_runtime()
+        .ttl(ms(200))
+        .configure(|config| {
+            config.router.max_ttl = MAX_TTL;
+            config.router.view_lease = VIEW_LEASE;
+        })
 }
 
 /// A server refuses all writes while it has fewer replicas.
@@ -294,7 +297,10 @@ async fn taken_over(arm: Arm) {
 async fn one_of_five_that_lost_its_data_grants_nothing() {
     for arm in ARMS {
         let mut cluster = Cluster::start(arm, 5);
-        let sharded = cluster.builder().override_replicas("q/", 5);
+        let sharded = cluster
+            .builder()
+            .on_current_runtime()
+            .override_replicas("q/", 5);
         let router = sharded.connect().await.unwrap();
         let lost = 2;
         let key = keys_of(&router, lost).next().unwrap();
@@ -642,7 +648,10 @@ async fn a_server_that_restarted_with_its_data_is_trusted_on_operator_override()
 async fn connect_to(server: &RedisServer, is_durable: bool) -> Router {
     let mut node = NodeConfig::new("a", server.url());
     node.durable = is_durable;
-    let builder = Router::builder().init(Init::Now).node_config(node);
+    let builder = Router::builder()
+        .on_current_runtime()
+        .init(Init::Now)
+        .node_config(node);
     builder.connect().await.unwrap()
 }
 

@@ -18,7 +18,7 @@ impl RouterRuntime {
     pub(crate) async fn connect(router: RouterBuilder) -> (Self, Router) {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
-        let connecting = runtime.spawn(router.connect());
+        let connecting = runtime.spawn(router.on_current_runtime().connect());
         let runtime = Self(Some(runtime));
         (runtime, connecting.await.unwrap().unwrap())
     }

@@ -254,7 +254,8 @@ async fn with_restarts(edition: Edition, encoding: Encoding) {
 async fn a_takeover_keeps_the_time_in_quarantine() {
     for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &FORGETFUL);
-        let node = RedisNode::new(&server.url(), RedisOptions::default()).expect("a node");
+        let node =
+            RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).expect("a node");
         let mut client = server.client();
         let quarantine = async |from: Option<&str>, serving, to: &str| {
             let request = Request::Quarantine {

@@ -280,7 +280,7 @@ async fn entries_made_under_another_view_are_released() {
 async fn the_first_acquire_under_a_view_is_a_script() {
     let (server, _) = newest().await;
     without_shared_checks(&server);
-    let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
+    let node = RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).unwrap();
     ask(&node, Request::Status, LONG).await.unwrap();
     let other = ViewId { epoch: 2, ..VIEW };
     let under = |name, view| {
@@ -328,7 +328,7 @@ async fn commands_that_the_user_may_not_use_are_done_without() {
     for denied in ["-msetex", "-delifeq"] {
         rights("+@all");
         without_shared_checks(&server);
-        let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
+        let node = RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).unwrap();
         works(&server, &node).await;
         rights(denied);
         stats(&server);
@@ -338,7 +338,7 @@ async fn commands_that_the_user_may_not_use_are_done_without() {
         // Two releases, and the requests ahead.
         assert_eq!(count(&stats, "evalsha"), 2 + 2 * AHEAD, "{denied}");
         assert_eq!(count(&stats, "delifeq"), 0, "{denied}");
-        let later = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
+        let later = RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).unwrap();
         works(&server, &later).await;
     }
 }
@@ -354,7 +354,7 @@ async fn an_encoding_is_a_limit() {
         (Encoding::Command, [true, true, true, true]),
     ] {
         let options = RedisOptions::default().encoding(encoding);
-        let node = RedisNode::new(&server.url(), options).unwrap();
+        let node = RedisNode::on_current_runtime(&server.url(), options).unwrap();
         ask(&node, acquire("first", 1), LONG).await.unwrap();
         stats(&server);
         works(&server, &node).await;

@@ -1,6 +1,6 @@
 //! A process that is starved of CPU does not count that time against any server.
 //!
-//! Each runtime here has one thread, so sleeping on it also stalls the router's tasks.
+//! Each router here runs on the test's only thread, so sleeping on it stalls the router's tasks.
 
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -35,7 +35,10 @@ async fn interrupted<T>(server: &RedisServer, call: impl Future<Output = T>) -> 
 
 /// A router that waits for `server` for less than a stall.
 fn builder(server: &RedisServer) -> RouterBuilder {
-    let builder = Router::builder().init(Init::Now).node("a", server.url());
+    let builder = Router::builder()
+        .on_current_runtime()
+        .init(Init::Now)
+        .node("a", server.url());
     builder.configure(|config| config.router.connect_timeout = ms(3_000))
 }
 
@@ -122,7 +125,7 @@ async fn an_attempt_that_ended_in_a_stall_is_made_again_at_once() {
     let mut options = RedisOptions::default();
     // An attempt has two seconds.
     options.connect_timeout = ms(1_000);
-    let node = RedisNode::new(&fake.url(), options).unwrap();
+    let node = RedisNode::on_current_runtime(&fake.url(), options).unwrap();
     ask(&node, Request::Status, ms(100)).await.unwrap_err();
     fake.answer(Answers::Truth);
     // Nothing else runs on this runtime, the node's task included.
@@ -135,7 +138,7 @@ async fn an_attempt_that_ended_in_a_stall_is_made_again_at_once() {
 #[tokio::test]
 async fn a_process_that_stalled_while_it_connected_blames_no_server() {
     let server = RedisServer::start();
-    let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
+    let node = RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).unwrap();
     server.freeze();
     let mut status = std::pin::pin!(ask(&node, Request::Status, 4 * TEST_TIMEOUT));
     assert!(tokio::time::timeout(ms(20), &mut status).await.is_err());
@@ -148,7 +151,10 @@ async fn a_process_that_stalled_while_it_connected_blames_no_server() {
 #[tokio::test]
 async fn a_process_that_stalled_keeps_its_connections() {
     let server = RedisServer::start();
-    let builder = Router::builder().init(Init::Now).node("a", server.url());
+    let builder = Router::builder()
+        .on_current_runtime()
+        .init(Init::Now)
+        .node("a", server.url());
     let router = builder.connect().await.unwrap();
     let mut client = server.client();
     let mut connections = || -> usize {
@@ -170,7 +176,11 @@ async fn a_process_that_stalled_keeps_its_connections() {
 async fn an_answer_that_has_arrived_counts() {
     for replicas in [1, 3] {
         let cluster = Cluster::start(Arm::Redis, 3);
-        let router = cluster.builder().replicas(replicas).node_timeout(ms(300));
+        let router = cluster
+            .builder()
+            .on_current_runtime()
+            .replicas(replicas)
+            .node_timeout(ms(300));
         let router = router.connect().await.unwrap();
         for _ in 0..3 {
             let mut attempt = std::pin::pin!(router.try_acquire("k").into_future());

@@ -684,7 +684,7 @@ async fn a_slowly_polled_stream_with_keep_alive_yields_valid_leases() {
 
 async fn polls_slowly(arm: Arm) {
     let cluster = Cluster::start(arm, 1);
-    let router = cluster.router(1).await;
+    let router = cluster.router_on_this_thread(1).await;
     if let TestNode::Memory(node) = &cluster.nodes[0] {
         // No reply arrives before a deadline that has already passed.
         node.set_delay(ms(5));

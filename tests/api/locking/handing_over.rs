@@ -175,7 +175,7 @@ async fn a_canceled_adoption_gives_the_lease_back_in_a_later_view() {
                 node.set_delay(ms(1));
             }
         }
-        let router = cluster.router(3).await;
+        let router = cluster.router_on_this_thread(3).await;
         let guard = router.acquire(KEY).ttl(TEST_TIMEOUT).await.unwrap();
         let text = guard.hand_over().unwrap();
         let mut adoption = router.adopt(&text).note("second").into_future();

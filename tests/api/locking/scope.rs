@@ -175,7 +175,7 @@ async fn work_does_not_start_under_a_grant_that_expired_before_it_was_polled() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let builder = || cluster.builder().permits("api/", 1).shared_leases();
     let (router, other) = (
-        builder().connect().await.unwrap(),
+        builder().on_current_runtime().connect().await.unwrap(),
         builder().connect().await.unwrap(),
     );
     let work = || Err(AppError::NoFunds);

@@ -24,11 +24,6 @@ fn two_threads() -> Runtime {
     builder.worker_threads(2).enable_all().build().unwrap()
 }
 
-fn connect_on(home: &Runtime, cluster: &Cluster, replicas: usize) -> Router {
-    let builder = cluster.builder().replicas(replicas).on_current_runtime();
-    home.block_on(builder.connect()).unwrap()
-}
-
 /// Waits for a held key, in each of the possible ways.
 fn waiters(
     runtime: &Runtime,
@@ -131,7 +126,7 @@ fn a_router_whose_runtime_has_ended_says_so() {
         let of = &*format!("{arm:?} n={replicas}");
         let cluster = Cluster::start(arm, 3);
         let guest = two_threads();
-        let router = connect_on(&home, &cluster, replicas);
+        let router = home.block_on(cluster.router_on_this_thread(replicas));
         let other = guest.block_on(cluster.router(replicas));
         let ttl = Duration::from_secs(2);
         let hold = |key: &'static str| router.acquire(key).ttl(ttl);
@@ -199,7 +194,7 @@ fn no_call_waits_for_a_stopped_runtime() {
     for replicas in [1, 3] {
         let cluster = Cluster::start(Arm::Redis, 3);
         let (home, guest) = (one_thread(), one_thread());
-        let router = connect_on(&home, &cluster, replicas);
+        let router = home.block_on(cluster.router_on_this_thread(replicas));
         let ttl = Duration::from_secs(2);
         let (guard, released) = home.block_on(async {
             let guard = router.acquire(KEY).ttl(ttl).await.unwrap();
@@ -438,7 +433,7 @@ async fn failed_work_passes_the_question_mark_operator() {
 fn a_waiting_call_outlasts_a_blocked_runtime() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let (home, guest) = (one_thread(), two_threads());
-    let router = connect_on(&home, &cluster, 1);
+    let router = home.block_on(cluster.router_on_this_thread(1));
     let ttl = Duration::from_secs(2);
     let waiting = guest.spawn(router.acquire(KEY).ttl(ttl).wait(LONG).into_future());
     for _ in 0..2 {

@@ -20,14 +20,21 @@ impl Record {
     /// Every series and its value, which are the same on both exporters' pages.
     #[track_caller]
     fn series(&self) -> BTreeMap<String, f64> {
-        let newest = series(&self.newest.render());
-        let previous = series(&self.previous.render());
-        assert!(newest.keys().eq(previous.keys()), "{previous:#?}");
-        for (series, value) in &newest {
-            // Each exporter adds a histogram's values up in an order of its own.
-            let difference = (value - previous[series]).abs();
-            assert!(difference < 1e-9, "{series}: {difference}");
-        }
+        let mut newest = BTreeMap::new();
+        // A background task may report between the two readings.
+        ringlock_test_support::wait_until(
+            ringlock_test_support::TEST_TIMEOUT,
+            "both exporters agree",
+            || {
+                newest = series(&self.newest.render());
+                let previous = series(&self.previous.render());
+                // Each exporter adds a histogram's values up in an order of its own.
+                newest.keys().eq(previous.keys())
+                    && newest
+                        .iter()
+                        .all(|(series, value)| (value - previous[series]).abs() < 1e-9)
+            },
+        );
         newest
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringlock::{Config, Init, Router};
+use ringlock::{Config, Init, Router, RouterBuilder};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::support::testbed::{Testbed, until};
@@ -18,7 +18,9 @@ impl PausedRouter {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let mut config = Config::load(testbed.file()).unwrap();
         config.router.init = init;
-        let router = runtime.block_on(Router::connect(config)).unwrap();
+        let router = runtime
+            .block_on(RouterBuilder::from(config).on_current_runtime().connect())
+            .unwrap();
         Self { router, runtime }
     }
 

@@ -117,6 +117,7 @@ fn by_a_router_that_slept_through_another_force() {
             drop(connect(&cluster, 3, 1).await);
             // The router's own bootstrap would race with its force.
             builder(&cluster, 3)
+                .on_current_runtime()
                 .init(ringlock::Init::Never)
                 .connect()
                 .await

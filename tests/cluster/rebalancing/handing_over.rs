@@ -13,7 +13,7 @@ use crate::rebalancing::{apply, newcomer, stretched};
 async fn during_replacement(replicas: usize, test: impl AsyncFnOnce(&Cluster, &Router)) {
     let cluster = Cluster::start(Arm::Redis, replicas + 1);
     let builder = stretched(&cluster, replicas, 10).replicas(replicas);
-    let router = builder.connect().await.unwrap();
+    let router = builder.on_current_runtime().connect().await.unwrap();
     let change = Change::Replace {
         node: name(0),
         by: newcomer(&cluster, replicas),

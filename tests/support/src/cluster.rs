@@ -142,6 +142,12 @@ impl Cluster {
             .expect("a router")
     }
 
+    /// Like [`Self::router`], but no reply arrives while the test's thread polls a call.
+    pub async fn router_on_this_thread(&self, replicas: usize) -> Router {
+        let builder = self.builder().replicas(replicas).on_current_runtime();
+        builder.connect().await.expect("a router")
+    }
+
     /// The keys that are locked now, once for each node that has them.
     pub fn locked(&self) -> Vec<String> {
         self.nodes.iter().flat_map(TestNode::locked).collect()

@@ -71,9 +71,9 @@ pub const VIEW: ViewId = ViewId {
     digest: 7,
 };
 
-/// A node that serves [`VIEW`].
+/// A node that serves [`VIEW`]. It reads no reply while the test blocks its runtime.
 pub async fn serving(url: &str, options: RedisOptions) -> RedisNode {
-    let node = RedisNode::new(url, options).expect("a node");
+    let node = RedisNode::on_current_runtime(url, options).expect("a node");
     for request in [quarantine(), adopt()] {
         assert_eq!(ask(&node, request, DEADLINE_MARGIN).await, Ok(Reply::Done));
     }

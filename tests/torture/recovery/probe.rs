@@ -22,7 +22,10 @@ pub(super) fn lock_on_every_node(cluster: &Cluster) -> Result<(), String> {
     // The router's background tasks end with this runtime.
     let runtime = Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
-        let router = Router::connect(config).await;
+        let router = ringlock::RouterBuilder::from(config)
+            .on_current_runtime()
+            .connect()
+            .await;
         let router = router.map_err(|error| format!("the probe cannot connect: {error:#}"))?;
         // A key of an earlier probe stays locked if its release was cut short.
         let prefix = format!("probe/{}", rand::random::<u64>());
