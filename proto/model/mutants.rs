@@ -388,6 +388,17 @@ mod bare_majority {
     }
 }
 
+/// Mutants of a call for several permits among smaller ones.
+mod large_calls {
+    use crate::components::large_calls::{LARGE_CALL, Mutant, NESTED_CALLS, is_caught};
+
+    each_is_caught! { Mutant;
+        with_a_large_call_that_is_never_passed: NeverPassed in LARGE_CALL,
+        with_a_large_call_that_never_insists: NeverInsists in LARGE_CALL,
+        with_a_claim_that_never_ends: NeverWithdraws in NESTED_CALLS,
+    }
+}
+
 /// Mutants of waiters near their deadlines.
 mod late_waiters {
     use crate::components::late_waiters::{LATE_WAITERS, Mutant, is_caught};

@@ -10,4 +10,5 @@ pub mod permits;
 pub mod release;
 pub mod running;
 pub mod split_vote;
+pub mod waiting;
 mod write_back;

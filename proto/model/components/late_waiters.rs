@@ -1,6 +1,10 @@
 //! Waiters that are always near their deadlines, and race the head of the queue (U5).
 
-use ringlock_proto::node::wait_queue::{WaitQueue, WaiterId};
+use std::time::Duration;
+
+use ringlock_proto::node::wait_queue::{Position, WaitQueue, WaiterId, WaiterProfile};
+use ringlock_proto::operation::waiting::{CallTimes, WaitPolicy, WaitStep};
+use ringlock_proto::time::Instant;
 use stateright::{Checker, Model, Property};
 
 const WAITERS: usize = 4;
@@ -24,6 +28,21 @@ pub(crate) struct State {
 pub(crate) struct Scenario(Option<Mutant>);
 
 pub(crate) const LATE_WAITERS: Scenario = Scenario(None);
+
+/// Returns true if a waiter near its deadline races after it has seen these positions.
+fn races(positions: [Position; 2]) -> bool {
+    let at = |millis| Instant::default() + Duration::from_millis(millis);
+    let call = CallTimes {
+        deadline: Some(at(1_000)),
+        ..CallTimes::default()
+    };
+    let mut policy = WaitPolicy::new(WaiterProfile::default(), call);
+    policy.start_waiting(at(0), Duration::from_secs(5));
+    for position in positions {
+        policy.on_position(Some(position).filter(|it| it.ahead > 0));
+    }
+    matches!(policy.step(at(900)), WaitStep::RaceUntil(_))
+}
 
 impl Model for Scenario {
     type State = State;
@@ -51,9 +70,7 @@ impl Model for Scenario {
         };
         next.queue.remove(winner as WaiterId, |_| true);
         next.may_race = std::array::from_fn(|waiter| {
-            next.queue
-                .join(waiter as WaiterId, None)
-                .has_advanced_from(before[waiter])
+            races([before[waiter], next.queue.join(waiter as WaiterId, None)])
         });
         next.grants += 1;
         Some(next)

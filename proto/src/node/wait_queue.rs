@@ -9,14 +9,17 @@ use std::time::Duration;
 /// Identifies a waiter among all processes. In hex digits: 16 for its process, 1 for its kind, 3
 /// for its round-trip time in milliseconds, and 12 for its number in the process. The kind is 1 for
 /// a reader. It is 2 for a caller of permits, whose last 12 digits start with 3 for its weight and
-/// 3 for the semaphore's limit.
+/// 3 for the semaphore's limit. A caller that insists has `fff` as its round-trip time.
 pub type WaiterId = u128;
 
 /// The longest round-trip time that a waiter can claim. It bounds the wait for a dead head.
 const MAX_RTT: Duration = Duration::from_millis(500);
 
+/// Version 0.2.1 reads this value as [`MAX_RTT`].
+const INSISTS: WaiterId = 0xfff << 48;
+
 /// What other waiters need to know about a waiter. It is part of the [`WaiterId`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct WaiterProfile {
     /// Whether the waiter wants a shared lease.
     pub is_reader: bool,
@@ -27,12 +30,14 @@ pub struct WaiterProfile {
 }
 
 /// The size of a call for permits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PermitDemand {
     /// How many permits the call needs.
     pub weight: u16,
     /// How many permits the semaphore has.
     pub limit: u16,
+    /// Whether smaller calls must let the permits drain for this one (U10).
+    pub insists: bool,
 }
 
 impl WaiterProfile {
@@ -40,7 +45,7 @@ impl WaiterProfile {
     pub fn id(self, process: u64, number: u64) -> WaiterId {
         let (kind, rest) = match self.permits {
             None => (u8::from(self.is_reader), number % (1 << 48)),
-            Some(PermitDemand { weight, limit }) => (
+            Some(PermitDemand { weight, limit, .. }) => (
                 2,
                 u64::from(weight) << 36 | u64::from(limit) << 24 | number & 0xff_ffff,
             ),
@@ -48,7 +53,13 @@ impl WaiterProfile {
         WaiterId::from(process) << 64
             | WaiterId::from(kind) << 60
             | self.rtt.min(MAX_RTT).as_millis() << 48
+            | if self.insists() { INSISTS } else { 0 }
             | WaiterId::from(rest)
+    }
+
+    /// See [`PermitDemand::insists`].
+    pub fn insists(self) -> bool {
+        self.permits.is_some_and(|demand| demand.insists)
     }
 
     /// Returns how many keys must be free for the waiter: its permits, or the one lock.
@@ -64,6 +75,7 @@ impl WaiterProfile {
             permits: (id >> 60 & 0xf == 2).then_some(PermitDemand {
                 weight: (id >> 36 & 0xfff) as u16,
                 limit: (id >> 24 & 0xfff) as u16,
+                insists: id & INSISTS == INSISTS,
             }),
         }
     }

@@ -1,0 +1,278 @@
+//! What a waiter does while others are ahead of it in a key's queue (U4, U5, U9), and when a call
+//! for several permits holds up smaller ones (U10). No safety rule depends on either.
+
+use std::time::Duration;
+
+use crate::node::wait_queue::{Position, WaiterId, WaiterProfile};
+use crate::time::Instant;
+
+/// How long the head may leave the key free before it is evicted, besides [`HEAD_ROUND_TRIPS`].
+const HEAD_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// The round trips in which a new head is woken, fails once, reads the key and acquires it.
+const HEAD_ROUND_TRIPS: u32 = 4;
+
+/// The pause between two checks on the head, per waiter in between. It keeps the reads of a long
+/// queue from growing with its length.
+const HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The longest pause between two checks on the head.
+const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A call may race the head for this long before its deadline, or for half of a shorter wait.
+const MAX_RACE_TIME: Duration = Duration::from_secs(1);
+
+/// Returns the time in which a running waiter reacts to a change of the key or its queue.
+pub fn head_timeout(waiter: WaiterProfile) -> Duration {
+    HEAD_TIMEOUT + HEAD_ROUND_TRIPS * waiter.rtt
+}
+
+/// The time limits of the call for which a waiter waits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct CallTimes {
+    /// When the call began.
+    pub started: Instant,
+    /// When it gives up.
+    pub deadline: Option<Instant>,
+    /// How long a node may take to answer its attempt.
+    pub node_timeout: Duration,
+}
+
+/// The next action of a waiter that is not the head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaitStep {
+    /// Wait for an event, or until this time.
+    WaitUntil(Instant),
+    /// The same, but attempt as soon as the key is released.
+    RaceUntil(Instant),
+    /// Attempt out of turn.
+    Attempt,
+    /// Read the position again.
+    Refresh,
+    /// Remove this waiter from the queue, and read the position again.
+    Evict(WaiterId),
+}
+
+/// The decisions of one waiter.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct WaitPolicy {
+    own: WaiterProfile,
+    call: CallTimes,
+    /// The call makes no attempt out of turn before this time.
+    yields_until: Instant,
+    retry_interval: Duration,
+    retry_at: Instant,
+    /// Whether the attempt before the deadline is still to come.
+    has_last_attempt: bool,
+    /// The last known position, unless the waiter is the head.
+    position: Option<Position>,
+    /// Whether the queue advanced between the last two positions.
+    has_advanced: bool,
+    /// When the head has had enough time to take the free key.
+    overdue_at: Option<Instant>,
+    /// When a larger head has kept permits idle for longer than this waiter would have used them.
+    passable_at: Option<Instant>,
+}
+
+impl WaitPolicy {
+    /// Creates the policy of a waiter that has no position yet.
+    pub fn new(own: WaiterProfile, call: CallTimes) -> Self {
+        Self {
+            own,
+            call,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the last known position, unless the waiter is the head.
+    pub fn position(&self) -> Option<Position> {
+        self.position
+    }
+
+    /// Lets others go first (U3). Returns until when to wait for a position, or `None` if the call's
+    /// whole wait is too short to queue.
+    pub fn start_yielding(&mut self, now: Instant) -> Option<Instant> {
+        if self.last_attempt_at() <= self.call.started + self.own.rtt {
+            return None;
+        }
+        // In a backlog, every call gets its turn just before its deadline. If those calls did not
+        // yield, their process would keep the key.
+        if let Some(deadline) = self.call.deadline {
+            self.yields_until = now + deadline.saturating_since(now) / 2;
+        }
+        Some(self.last_attempt_at().min(now + self.call.node_timeout))
+    }
+
+    /// Starts a wait between two attempts.
+    pub fn start_waiting(&mut self, now: Instant, retry_interval: Duration) {
+        (self.retry_interval, self.retry_at) = (retry_interval, now + retry_interval);
+        self.overdue_at = None;
+        self.set_call(self.call, now);
+    }
+
+    /// Makes a waiter that stands for several calls act for another one of them.
+    pub fn set_call(&mut self, call: CallTimes, now: Instant) {
+        self.call = call;
+        self.has_last_attempt = now < self.last_attempt_at();
+    }
+
+    /// Returns until when to wait for a position that was requested at `now`.
+    pub fn answer_by(&self, now: Instant) -> Instant {
+        let limit = now + head_timeout(self.own);
+        match self.last_attempt_at() {
+            last_attempt if now < last_attempt => limit.min(last_attempt),
+            _ => limit,
+        }
+    }
+
+    /// Records the node's answer. `None` means that no waiter is known to be ahead.
+    pub fn on_position(&mut self, position: Option<Position>) {
+        if position == self.position {
+            return;
+        }
+        let before = std::mem::replace(&mut self.position, position);
+        self.has_advanced = position
+            .zip(before)
+            .is_some_and(|(new, old)| new.has_advanced_from(old));
+        if position.map(|it| it.head) != before.map(|it| it.head) {
+            (self.overdue_at, self.passable_at) = (None, None);
+        }
+    }
+
+    /// Records that the head could take the key. It may be held again by the time of the eviction,
+    /// which proves nothing about the head: a caller outside the queue may have taken it.
+    pub fn on_free_for_head(&mut self, now: Instant, was_in_use: bool) {
+        let mut delay = head_timeout(self.head());
+        if let Some(position) = self.position.filter(|_| was_in_use) {
+            // The queue is probably moving.
+            let between = u32::try_from(position.ahead.saturating_sub(1)).unwrap_or(u32::MAX);
+            delay += (HEAD_CHECK_INTERVAL * between).min(MAX_HEAD_CHECK_INTERVAL);
+        }
+        self.overdue_at.get_or_insert(now + delay);
+    }
+
+    /// Records that enough permits are free for this waiter, whose process usually keeps them for
+    /// `hold`. A head that still lacks permits after that time waits for a longer holder (U9).
+    pub fn on_idle_permits(&mut self, now: Instant, hold: Duration) {
+        if self.is_behind_larger_call() {
+            self.passable_at
+                .get_or_insert(now + head_timeout(self.own) + hold * 3 / 2);
+        }
+    }
+
+    /// Records that the waiter races the head. It may do so again once the queue has advanced.
+    pub fn on_race(&mut self) {
+        self.has_advanced = false;
+    }
+
+    /// Returns true if an attempt out of turn could take permits that the head is collecting.
+    pub fn is_behind_larger_call(&self) -> bool {
+        self.head().weight() > self.own.weight()
+    }
+
+    /// Returns what to do at `now`.
+    pub fn step(&mut self, now: Instant) -> WaitStep {
+        let never = Instant::MAX;
+        let mut evict_at = self.overdue_at.unwrap_or(never);
+        let mut last_attempt = if self.has_last_attempt {
+            self.last_attempt_at()
+        } else {
+            never
+        };
+        let passable_at = self.passable_at.unwrap_or(never);
+        if self.head().insists() && self.is_behind_larger_call() {
+            last_attempt = last_attempt.max(passable_at);
+        } else {
+            evict_at = evict_at.min(passable_at);
+        }
+        if now >= last_attempt {
+            return WaitStep::Attempt;
+        }
+        if let Some(position) = self.position.filter(|_| now >= evict_at) {
+            (self.overdue_at, self.passable_at, self.has_advanced) = (None, None, false);
+            return WaitStep::Evict(position.head);
+        }
+        if now >= self.retry_at {
+            self.retry_at = now + self.retry_interval;
+            return if self.is_behind_larger_call() {
+                WaitStep::Refresh
+            } else {
+                WaitStep::Attempt
+            };
+        }
+        let until = self.retry_at.min(last_attempt).min(evict_at);
+        match self.races_from() {
+            from if now >= from => WaitStep::RaceUntil(until),
+            from => WaitStep::WaitUntil(until.min(from)),
+        }
+    }
+
+    fn head(&self) -> WaiterProfile {
+        self.position
+            .map_or(self.own, |it| WaiterProfile::from_id(it.head))
+    }
+
+    /// Returns from when the call may race the head for a released key (U5).
+    fn races_from(&self) -> Instant {
+        if !self.has_advanced || self.is_behind_larger_call() {
+            return Instant::MAX;
+        }
+        self.before_deadline(|wait| MAX_RACE_TIME.min(wait / 2))
+    }
+
+    /// Returns when the call makes its last attempt out of turn: early enough for an answer.
+    fn last_attempt_at(&self) -> Instant {
+        self.before_deadline(|wait| (wait / 4).max(2 * self.own.rtt).min(self.call.node_timeout))
+    }
+
+    fn before_deadline(&self, lead: impl FnOnce(Duration) -> Duration) -> Instant {
+        self.call.deadline.map_or(Instant::MAX, |deadline| {
+            (deadline - lead(deadline.saturating_since(self.call.started))).max(self.yields_until)
+        })
+    }
+}
+
+/// How a call for several permits stands toward smaller calls (U10).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Claim {
+    /// It has an ordinary place in the queue, from which they may evict it (U9).
+    #[default]
+    Ordinary,
+    /// They have passed it. Once it is the head again, it insists for this long.
+    Passed(Duration),
+    /// They must let the permits drain until this time.
+    Insisting(Instant),
+    /// The permits did not drain. It stays out of the queue until it is passed again.
+    Withdrawn,
+}
+
+impl Claim {
+    /// Records that an attempt failed, although enough different permits were released or free within
+    /// `turnover`. So no long holder is in the way. Returns true if the call must queue anew.
+    pub fn on_passed(&mut self, turnover: Duration, own: WaiterProfile) -> bool {
+        let is_news = !self.insists();
+        if is_news {
+            // Other processes need a moment to notice the queue.
+            *self = Self::Passed(2 * turnover + 4 * head_timeout(own));
+        }
+        is_news
+    }
+
+    /// Advances the claim of a call that nobody is ahead of. Returns when to do so again.
+    pub fn advance(&mut self, now: Instant) -> Instant {
+        *self = match *self {
+            Self::Passed(time) => Self::Insisting(now + time),
+            Self::Insisting(until) if now >= until => Self::Withdrawn,
+            unchanged => unchanged,
+        };
+        match *self {
+            Self::Insisting(until) => until,
+            _ => Instant::MAX,
+        }
+    }
+
+    /// Returns the value of [`WaiterProfile::insists`] for the call's place in the queue.
+    pub fn insists(self) -> bool {
+        matches!(self, Self::Passed(_) | Self::Insisting(_))
+    }
+}
