@@ -9,15 +9,12 @@ pub(crate) mod paused;
 )]
 pub(crate) mod stall;
 mod timeout;
+pub(crate) mod timer;
 
-use std::future::poll_fn;
-use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
 #[cfg(unix)]
 use rustix::time::{ClockId, Timespec, clock_gettime};
-use tokio::runtime::Handle;
 
 use crate::proto::time::Instant;
 
@@ -113,13 +110,7 @@ pub(crate) async fn sleep_until(deadline: Instant) {
         let Some(span) = next_sleep(deadline) else {
             return;
         };
-        let (mut timer, runtime) = (pin!(tokio::time::sleep(span)), Handle::current().id());
-        // A task that has outlived a test's runtime needs a new timer.
-        poll_fn(|context| match Handle::try_current() {
-            Ok(current) if current.id() != runtime => Poll::Ready(()),
-            _ => timer.as_mut().poll(context),
-        })
-        .await;
+        timer::sleep(span).await;
     }
 }
 

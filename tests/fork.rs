@@ -466,7 +466,7 @@ fn routers_share_threads_and_leave_none(stage: &Stage) {
     };
     let routers: Vec<_> = (0..40).map(both_kinds).collect();
     wait_until(TEST_TIMEOUT, "the threads are shared", || {
-        count()[0] <= before[0] + 16
+        count()[0] <= before[0] + 2 * 16
     });
     drop(routers);
     wait_until(TEST_TIMEOUT, "threads, sockets and tasks are gone", || {
@@ -475,7 +475,7 @@ fn routers_share_threads_and_leave_none(stage: &Stage) {
     });
 }
 
-/// `main` returns right after dropping its guards, while a `static` still has the router.
+/// `main` returns right after dropping its guards, while tasks have more and a `static` has the router.
 fn an_exit_leaves_nothing_on_the_server(stage: &Stage) {
     assert_done(fork(|| {
         runtime().block_on(async {
@@ -489,6 +489,13 @@ fn an_exit_leaves_nothing_on_the_server(stage: &Stage) {
                     .await
                     .unwrap(),
             );
+            for number in 20..50 {
+                let guard = router
+                    .acquire(format!("job/{number}"))
+                    .ttl(Duration::from_secs(30))
+                    .await;
+                tokio::spawn(async { (guard, std::future::pending::<()>().await) });
+            }
             std::mem::forget(router);
         });
     }));

@@ -43,9 +43,9 @@ impl Executor {
         Self::new(Thread::shared().map(Host::Pool))
     }
 
-    /// Returns an executor that uses only one of the shared threads.
+    /// Returns the executor of a blocking router.
     pub(crate) fn on_one_thread() -> Result<Self, Error> {
-        Self::new(Thread::shared().map(Host::Thread))
+        Self::new(Thread::for_blocking_router().map(Host::Thread))
     }
 
     /// Returns an executor for tasks that may block.

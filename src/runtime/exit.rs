@@ -3,7 +3,7 @@
 //! That shutdown usually precedes the exit of the process, which does not wait for ringlock's
 //! threads. A guard that is dropped at the end of `main` could then leave its key locked.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
@@ -18,8 +18,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 thread_local! {
-    /// The deadline of the runtime that this thread is shutting down. All of its routers share it.
-    static DEADLINE: Cell<Option<(Id, Instant)>> = const { Cell::new(None) };
+    /// The runtime that this thread has last shut down.
+    static SHUTDOWN: RefCell<Option<Shutdown>> = const { RefCell::new(None) };
 }
 
 /// Work that would leave something on a server if the process exited before it was done.
@@ -78,22 +78,50 @@ impl Drop for FlushOnDrop {
         if !self.has_tasks() {
             return;
         }
-        let deadline = match DEADLINE.get() {
-            Some((runtime, deadline)) if runtime == self.runtime => deadline,
-            _ => Instant::now() + EXIT_TIMEOUT,
-        };
-        DEADLINE.set(Some((self.runtime, deadline)));
-        let list: Vec<_> = self
-            .list
-            .borrow()
-            .iter()
+        let work = self.list.borrow().clone();
+        work.iter()
             .filter_map(Weak::upgrade)
-            .collect();
-        list.iter().for_each(|work| work.start_flush());
-        for work in list {
-            while !work.is_flushed() && self.has_tasks() && Instant::now() < deadline {
+            .for_each(|it| it.start_flush());
+        let _ = SHUTDOWN.try_with(|shutdown| {
+            let mut shutdown = shutdown.borrow_mut();
+            shutdown.take_if(|it| it.runtime != self.runtime);
+            let shutdown = shutdown.get_or_insert_with(|| Shutdown {
+                runtime: self.runtime,
+                deadline: Instant::now() + EXIT_TIMEOUT,
+                work: List::new(),
+                origin: self.origin.clone(),
+            });
+            shutdown.wait_for(&work);
+            shutdown.work.extend(work);
+        });
+    }
+}
+
+/// The routers of one runtime, which share a deadline.
+struct Shutdown {
+    runtime: Id,
+    deadline: Instant,
+    work: List,
+    origin: ProcessOrigin,
+}
+
+impl Shutdown {
+    fn wait_for(&self, work: &List) {
+        for work in work {
+            while Instant::now() < self.deadline
+                && work.upgrade().is_some_and(|it| !it.is_flushed())
+            {
                 std::thread::sleep(POLL_INTERVAL);
             }
+        }
+    }
+}
+
+impl Drop for Shutdown {
+    /// Waits again when the thread ends, for the guards of tasks that the runtime has dropped later.
+    fn drop(&mut self) {
+        if !self.origin.is_forked_child() {
+            self.wait_for(&self.work);
         }
     }
 }

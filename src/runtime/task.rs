@@ -1,4 +1,4 @@
-//! Futures that do not run in a forked child.
+//! Helpers for the futures that callers poll.
 
 use std::fmt;
 use std::pin::Pin;
@@ -7,6 +7,20 @@ use std::task::{Context, Poll};
 use crate::runtime::fork::ProcessOrigin;
 
 pub(crate) type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Moves the current task to the back of its worker's queue. Unlike after `yield_now`, another worker
+/// can take it from there if the next task blocks.
+pub(crate) async fn requeue() {
+    let mut has_yielded = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
 
 /// A future that runs only in the process that created it.
 ///

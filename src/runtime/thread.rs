@@ -10,15 +10,33 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
+use crate::clock::timer;
 use crate::runtime::fork::{PerProcess, ProcessOrigin};
 
-/// The most shared threads, however large the machine is.
+/// The most threads of a pool, however large the machine is.
 const MAX_THREADS: usize = 16;
 
 /// Callers do more than half of a lock's work on their own threads, so more threads would not help.
 const CPUS_PER_THREAD: usize = 2;
 
-static POOL: PerProcess<Mutex<Pool>> = PerProcess::new();
+static POOLS: PerProcess<Pools> = PerProcess::new();
+
+struct Pools {
+    for_tasks: Mutex<Pool>,
+    /// Larger, because a blocking router runs its calls there too.
+    for_blocking_routers: Mutex<Pool>,
+}
+
+impl Default for Pools {
+    fn default() -> Self {
+        timer::FIND_THREAD.get_or_init(|| || Some(POOLS.get().for_tasks.lock().running()?));
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        Self {
+            for_tasks: Pool::for_cpus(cpus).into(),
+            for_blocking_routers: Pool::for_cpus(usize::MAX).into(),
+        }
+    }
+}
 
 /// A handle to a thread, which ends when the handle is dropped.
 #[derive(Debug)]
@@ -31,7 +49,15 @@ pub(super) struct Thread {
 impl Thread {
     /// Returns the shared thread with the fewest users.
     pub(super) fn shared() -> io::Result<Arc<Self>> {
-        POOL.get().lock().least_used(Self::start)
+        POOLS.get().for_tasks.lock().least_used(Self::start)
+    }
+
+    pub(super) fn for_blocking_router() -> io::Result<Arc<Self>> {
+        POOLS
+            .get()
+            .for_blocking_routers
+            .lock()
+            .least_used(Self::start)
     }
 
     /// Starts a thread that is not shared.
@@ -57,6 +83,12 @@ impl Thread {
     }
 }
 
+impl AsRef<Handle> for Thread {
+    fn as_ref(&self) -> &Handle {
+        &self.runtime
+    }
+}
+
 impl Drop for Thread {
     fn drop(&mut self) {
         if self.origin.is_forked_child() {
@@ -69,26 +101,24 @@ impl Drop for Thread {
 /// One slot for each thread that may run.
 struct Pool(Vec<Weak<Thread>>);
 
-impl Default for Pool {
-    fn default() -> Self {
-        Self::for_cpus(std::thread::available_parallelism().map_or(1, usize::from))
-    }
-}
-
 impl Pool {
     fn for_cpus(cpus: usize) -> Self {
         let threads = (cpus / CPUS_PER_THREAD).clamp(1, MAX_THREADS);
         Self((0..threads).map(|_| Weak::new()).collect())
     }
 
+    /// Returns the running thread with the fewest users.
+    fn running(&self) -> Option<Arc<Thread>> {
+        self.0
+            .iter()
+            .filter_map(Weak::upgrade)
+            .min_by_key(Arc::strong_count)
+    }
+
     /// Fills a free slot with `start`. If there is none or the system refuses a thread, returns the
     /// running thread with the fewest users.
     fn least_used(&mut self, start: fn() -> io::Result<Arc<Thread>>) -> io::Result<Arc<Thread>> {
-        let running = self
-            .0
-            .iter()
-            .filter_map(Weak::upgrade)
-            .min_by_key(Arc::strong_count);
+        let running = self.running();
         let started = match self.0.iter_mut().find(|slot| slot.strong_count() == 0) {
             Some(slot) => start().inspect(|thread| *slot = Arc::downgrade(thread)),
             None => Err(io::ErrorKind::QuotaExceeded.into()),

@@ -67,7 +67,14 @@ pub(crate) struct Relay {
     task_vtable: &'static RawWakerVTable,
     /// Empty between batches, and kept for its allocation.
     callers: Vec<CallerWaker>,
-    relayed: Arc<Mutex<Vec<Waker>>>,
+    relayed: Arc<Mutex<Relayed>>,
+}
+
+#[derive(Default)]
+struct Relayed {
+    wakers: Vec<Waker>,
+    /// The tasks that have been spawned to wake them, and have yet to run.
+    tasks: usize,
 }
 
 impl Relay {
@@ -96,10 +103,19 @@ impl Relay {
         };
         if self.callers.iter().filter(|it| is_its_task(it)).count() >= MIN_RELAYED {
             let tasks = self.callers.extract_if(.., |it| is_its_task(it));
-            self.relayed.lock().extend(tasks.map(|it| it.waker));
-            // A task per batch, so that one which is stuck behind blocking code delays no later batch.
-            let relayed = Arc::clone(&self.relayed);
-            runtime.spawn(async move { relayed.lock().drain(..).for_each(Waker::wake) });
+            let mut relayed = self.relayed.lock();
+            relayed.wakers.extend(tasks.map(|it| it.waker));
+            // A task may be stuck behind blocking code, so up to one for each worker is pending.
+            if relayed.tasks < runtime.metrics().num_workers() {
+                relayed.tasks += 1;
+                drop(relayed);
+                let relayed = Arc::clone(&self.relayed);
+                runtime.spawn(async move {
+                    let mut relayed = relayed.lock();
+                    relayed.tasks -= 1;
+                    relayed.wakers.drain(..).for_each(Waker::wake);
+                });
+            }
         }
         self.callers.drain(..).for_each(|it| it.waker.wake());
     }
@@ -107,7 +123,7 @@ impl Relay {
     /// Frees the capacity that a burst has left.
     pub(crate) fn shrink(&mut self) {
         self.callers.shrink_to_fit();
-        self.relayed.lock().shrink_to_fit();
+        self.relayed.lock().wakers.shrink_to_fit();
     }
 }
 

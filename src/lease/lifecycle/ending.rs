@@ -49,6 +49,18 @@ impl Lease {
         self.end(None, now)
     }
 
+    /// Like [`Self::check`], for a grant that its caller has yet to get. No work ran under it, so its
+    /// expiry is not reported as a loss.
+    pub(crate) fn check_unused(self: &Arc<Self>) -> Option<Loss> {
+        let now = clock::now();
+        let (ending, loss) =
+            self.update(|lease_state| (lease_state.end(None, now), lease_state.ended()));
+        if let Some(ending) = ending {
+            self.clean_up(ending, now);
+        }
+        loss
+    }
+
     /// Ends the lease with reason `why`, or only checks for expiry if `why` is `None`. Returns the
     /// earlier reason if the lease had already ended or expired.
     pub(crate) fn end(self: &Arc<Self>, why: Option<Loss>, now: Instant) -> Option<Loss> {
@@ -75,19 +87,24 @@ impl Lease {
         }
     }
 
-    /// Cleans up an ended lease: records metrics, disposes of the entries and passes the turn on.
-    pub(crate) fn finish(self: &Arc<Self>, Ending { loss, cleanup }: Ending, now: Instant) {
+    /// Reports an ended lease if it was lost, and cleans up.
+    pub(crate) fn finish(self: &Arc<Self>, ending: Ending, now: Instant) {
+        if !matches!(ending.loss, Loss::Released | Loss::HandedOver) {
+            self.context.counters.lost(ending.loss);
+            // Unlock the state before emitting the event, because a subscriber may read the lease.
+            let fence = self.read(LeaseState::fence);
+            events::lease_lost(&self.key, fence, ending.loss);
+        }
+        self.clean_up(ending, now);
+    }
+
+    /// Records the hold time, disposes of the entries and passes the turn on.
+    fn clean_up(self: &Arc<Self>, Ending { loss, cleanup }: Ending, now: Instant) {
         debug_assert!(
             self.read(LeaseState::ended).is_some(),
             "R3: the lease is over"
         );
         let counters = &self.context.counters;
-        if !matches!(loss, Loss::Released | Loss::HandedOver) {
-            counters.lost(loss);
-            // Unlock the state before emitting the event, because a subscriber may read the lease.
-            let fence = self.read(LeaseState::fence);
-            events::lease_lost(&self.key, fence, loss);
-        }
         let mut state = self.state.lock();
         let (mut turn, granted_at) = (state.take_turn(), state.lease_state.granted_at());
         let has_timer = state.lease_state.terms().keep_alive.is_some();

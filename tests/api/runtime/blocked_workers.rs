@@ -183,3 +183,27 @@ fn calls_in_block_on_need_no_worker() {
     resume.send(()).expect("the worker is still blocked");
     runtime.block_on(worker).unwrap().unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocked_worker_delays_neither_a_deadline_nor_the_news_of_a_loss() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let router = cluster.router(1).await;
+    let guard = router.acquire(KEY).ttl(RENEWED_TTL).await.unwrap();
+    let _held = router.acquire("held").keep_alive().await.unwrap();
+    let (resume, resumed) = mpsc::channel();
+    tokio::spawn(async move {
+        // The worker that fires this timer is the one that drives them all.
+        tokio::time::sleep(ms(50)).await;
+        resumed.recv_timeout(4 * TEST_TIMEOUT)
+    });
+    assert!(
+        router
+            .acquire("held")
+            .wait(BRIEF_TTL)
+            .await
+            .unwrap_err()
+            .is_contention()
+    );
+    assert_eq!(guard.lost().await, Loss::Expired);
+    resume.send(()).expect("the worker is still blocked");
+}
