@@ -90,7 +90,7 @@ TORTURE_MINUTES=0.75 "${nextest[@]}" --run-ignored all \
 
 say "service"
 # Two rounds: a server dies, and a node is removed.
-TORTURE_PRESET=service TORTURE_SEED=0 TORTURE_MINUTES=0.6 "${nextest[@]}" --run-ignored all \
+TORTURE_PRESET=service TORTURE_SEED=0 TORTURE_MINUTES=1 "${nextest[@]}" --run-ignored all \
   --ignore-default-filter --filterset 'binary(torture) & test(=one_run)'
 
 say "model"

@@ -12,11 +12,11 @@ pub(crate) mod many;
 pub(crate) mod permits;
 mod restart;
 pub(crate) mod retry;
-mod second_try;
 pub(crate) mod settings;
 mod shared;
 pub(crate) mod wait;
 pub(crate) mod watch;
+mod wrapper;
 mod yielding;
 
 use std::sync::Arc;
@@ -504,7 +504,7 @@ impl IntoFuture for Acquire {
         });
         let origin = self.leases.lifecycle().origin.clone();
         let fence = |guard: &Guard| Some(guard.fence());
-        Acquiring::new(&origin, span, self.lock(), fence)
+        Acquiring::new(&origin, span, wrapper::run(self), fence)
     }
 }
 

@@ -28,6 +28,7 @@ pub mod wait_queue;
 
 pub use key_watch::{Interest, Watch, WatchEvent, Watchers};
 pub use memory::MemoryNode;
+pub(crate) use memory::MemoryQueues;
 
 /// The former name of [`WatchEvent`].
 #[deprecated(since = "0.2.0", note = "use `WatchEvent`")]
@@ -90,7 +91,8 @@ pub trait Node: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Like [`watch`](Self::watch), but does not announce a waiter to other processes.
+    /// Like [`watch`](Self::watch), but does not announce a waiter to other processes. For a permit,
+    /// it should not report a renewal.
     fn observe(&self, key: &Key) -> Option<Watch> {
         self.watch(key)
     }

@@ -15,7 +15,7 @@ use crate::acquire::Acquire;
 use crate::acquire::election::Election;
 use crate::acquire::inspect::HeldKey;
 use crate::acquire::many::{AcquireAll, AcquireMany};
-use crate::acquire::permits::Permits;
+use crate::acquire::permits::{Permits, Semaphores};
 use crate::acquire::watch::Holders;
 use crate::config::IntoConfig;
 use crate::error::Error;
@@ -47,6 +47,7 @@ use crate::telemetry::stats::Stats;
 #[doc(alias("LockManager", "mutex", "Redlock", "client"))]
 pub struct Router {
     leases: Arc<Leases>,
+    semaphores: Arc<Semaphores>,
 }
 
 /// The nodes that store a key's lock, returned by [`Router::route`].
@@ -172,7 +173,7 @@ impl Router {
     ///
     /// Of several simultaneous calls for a free key, exactly one wins. In quorum mode they can split
     /// the replicas among them, and then try again after random delays. A call that finds no winner
-    /// within about eight node timeouts fails with [`Error::NoQuorum`].
+    /// within about eight node timeouts reports contention, or [`Error::NoQuorum`] if a node has failed.
     ///
     /// If this process already holds the key, no server is contacted. The timeout for each node is
     /// `router.node_timeout`, by default 5% of the TTL, clamped to between 50 ms and 1 s. If nodes
@@ -357,7 +358,7 @@ impl Router {
     /// ```
     #[doc(alias = "semaphore")]
     pub fn permits(&self, key: impl IntoKey) -> Permits {
-        Permits::new(&self.leases, key)
+        Permits::new(&self.leases, &self.semaphores, key)
     }
 
     /// Returns the nodes that store the lock on `key`, and their quorum size. Contacts no server.

@@ -28,14 +28,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::coop;
-
 use crate::acquire::Acquire;
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::fifo::Waiter;
 use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
-use crate::acquire::second_try;
+use crate::acquire::wrapper::Call;
 use crate::clock;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
@@ -72,47 +70,33 @@ pub(crate) struct AcquireCall<'a> {
     pub(crate) limits: Limits,
 }
 
-impl Acquire {
-    /// Runs the acquire call to completion and records its metrics.
-    pub(super) async fn lock(mut self) -> Result<Guard, Error> {
-        // With retained leases or in-memory nodes, a call may never wait. Without this yield point,
-        // a task that acquires in a loop would starve other tasks.
-        coop::consume_budget().await;
-        let mut metrics = CallMetrics::begin(self.leases.counters());
-        if !self.leases.readiness.is_connected() && self.key.is_ok() {
-            Box::pin(self.await_connect())
-                .await
-                .map_err(|it| metrics.failed(it))?;
-        }
-        let _active = self.leases.active_calls.enter();
-        // The block and the box keep the error out of this future, which every waiter has.
-        let failure = {
-            let locked = if self.is_shared() {
-                Box::pin(self.read(&mut metrics)).await
-            } else {
-                self.write(&mut metrics).await
-            };
-            match locked {
-                Ok(guard) => return Ok(guard),
-                Err(error) => Box::pin(self.retry_if_too_slow(metrics.failed(error))),
-            }
-        };
-        failure.await
+impl Call for Acquire {
+    type Held = Guard;
+
+    fn settings(&self) -> &Acquire {
+        self
     }
 
-    async fn retry_if_too_slow(&self, error: Error) -> Result<Guard, Error> {
-        if matches!(error, Error::TooSlow { .. })
-            && let Some(again) = self.second_try()
-        {
-            let guard = second_try::run(&self.leases.executor, again.into_future(), |guard| {
-                guard.loss().is_some()
-            });
-            return guard.await.ok_or(error);
-        }
-        Err(error)
+    fn settings_mut(&mut self) -> &mut Acquire {
+        self
     }
 
-    async fn write(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
+    fn with_settings(&self, settings: Acquire) -> Self {
+        settings
+    }
+
+    fn has_valid_keys(&self) -> bool {
+        self.key.is_ok()
+    }
+
+    fn is_lost(held: &Guard) -> bool {
+        held.loss().is_some()
+    }
+
+    async fn take(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
+        if self.is_shared() {
+            return Box::pin(self.read(metrics)).await;
+        }
         let acquire_call = self.acquire_call()?;
         let mut turn = acquire_call.turn().await?;
         let guard = match acquire_call.take_over(&mut turn) {
@@ -121,7 +105,9 @@ impl Acquire {
         };
         acquire_call.begin(guard, turn, metrics)
     }
+}
 
+impl Acquire {
     /// Checks the router's state, the key and the settings, and creates the call's state.
     pub(super) fn acquire_call(&self) -> Result<AcquireCall<'_>, Error> {
         self.leases.lifecycle().check()?;
@@ -467,7 +453,7 @@ impl AcquireCall<'_> {
     /// Fails if a granted lease has ended before its caller gets it. The call may not have been
     /// polled for a whole TTL, or the grant may have used up all of `max_hold`.
     pub(super) fn check_still_valid(&self, guard: &Guard) -> Result<(), Error> {
-        let Some(reason) = guard.loss() else {
+        let Some(reason) = guard.lease().check_unused() else {
             return Ok(());
         };
         let (key, ttl, rare) = (self.key.clone(), self.limits.ttl.get(), self.call.rare());

@@ -1,4 +1,4 @@
-//! First come, first served between processes (PROTOCOL U1 to U7).
+//! First come, first served between processes (PROTOCOL U1 to U9).
 //!
 //! The waiters of a key join a queue on the first reachable node of the key's group. Only the
 //! head competes for the key, exactly as a waiter without a queue does (`wait.rs`). The head
@@ -7,50 +7,31 @@
 //!
 //! A waiter is in one of three states:
 //! - **Competing**: it is the head, its node has not answered yet, or there is no usable queue.
-//! - **Behind**: it evicts a head that does not take the free key, and races the head only near its
-//!   own deadline.
+//! - **Behind**: it watches the key, and does what its [`WaitPolicy`] says.
 //! - **Attempting**: it keeps its place, and reads its position again if the attempt fails.
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::sync::watch;
 
-use crate::acquire::retry::Limits;
 use crate::acquire::wait::{Conflict, RetryPacer, unprompted_retry_delay};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::Error;
 use crate::node::WatchEvent;
-use crate::node::wait_queue::{Join, QueueEntry, QueueStatus, SavedEntry};
+use crate::node::wait_queue::{Join, QueueEntry, QueueStatus, SavedEntry, WaitQueues};
 use crate::proto::lease::Key;
-use crate::proto::node::wait_queue::{PermitDemand, Position, WaiterProfile};
+use crate::proto::node::wait_queue::{Position, WaiterProfile};
+use crate::proto::operation::waiting::{CallTimes, WaitPolicy, WaitStep, head_timeout};
 use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
-
-/// How long the head may leave the key free before it is evicted, besides [`HEAD_ROUND_TRIPS`].
-const HEAD_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// The round trips in which a new head is woken, fails once, reads the key and acquires it.
-const HEAD_ROUND_TRIPS: u32 = 4;
-
-/// The pause between two checks on the head, per waiter in between. It keeps the reads of a long
-/// queue from growing with its length.
-const HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The longest pause between two checks on the head.
-const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How soon a waiter that could not queue tries again. Others may have formed a queue by then,
 /// whose head would always be faster.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long a waiter makes no attempt out of turn while the head collects several permits: nearly
-/// the default wait. It bounds the harm of a head whose permits are never all free.
-const WEIGHTED_HEAD_TIMEOUT: Duration = Duration::from_secs(14);
-
-/// A call may race the head for this long before its deadline, or for half of a shorter wait.
-const MAX_RACE_TIME: Duration = Duration::from_secs(1);
 
 /// A call that has waited this long inside its process may extend the process's turn. Otherwise
 /// many short calls of one process would each wait for a whole hold of every other process.
@@ -77,28 +58,33 @@ pub(super) fn probe_semaphore(view_nodes: &ViewNodes, key: &Key) -> Option<watch
     queues?.probe_semaphore(key)
 }
 
+/// What a waiter needs in order to stand for several callers of a semaphore.
+pub(super) struct PermitCallers {
+    /// The permits whose release ends a wait.
+    pub(super) watched: Arc<[Key]>,
+    /// The caller with the earliest deadline.
+    pub(super) most_urgent: watch::Receiver<CallTimes>,
+    /// Returns how long this process usually holds these permits.
+    pub(super) usual_hold: Box<dyn Fn() -> Duration + Send + Sync>,
+    /// Orders this router's own waiters if no node can keep the queue.
+    pub(super) local_queues: Arc<dyn WaitQueues>,
+}
+
 /// The waits of one call between its attempts at one key. Dropping it leaves its place to the next
 /// local caller, or leaves the queue if there is none.
 pub(super) struct Waiter<'a> {
     key: &'a Key,
-    /// The keys whose release ends a wait: `key` itself, or permits of that semaphore.
-    watched: Arc<[Key]>,
-    limits: Limits,
     life: &'a Lifecycle,
     /// `None` for a call that follows its own retry schedule, and does not queue.
     profile: Option<WaiterProfile>,
+    policy: WaitPolicy,
+    permits: Option<PermitCallers>,
     entry: Option<QueueEntry>,
     /// How many nodes of the key's group have been tried for `entry`.
     tried: usize,
     /// Whether the last answer gave the waiter a place.
     is_ordered: bool,
     saved: Weak<SavedEntry>,
-    /// The call makes no attempt out of turn before this time.
-    yields_until: Instant,
-    /// The last known position, unless the waiter is the head.
-    position: Option<Position>,
-    /// Whether the queue advanced between the last two positions.
-    has_advanced: bool,
     /// Whether the current attempt races the head, which is then not to blame for losing.
     is_racing: bool,
 }
@@ -114,7 +100,7 @@ impl Drop for Waiter<'_> {
 impl<'a> Waiter<'a> {
     pub(super) fn new(
         key: &'a Key,
-        limits: Limits,
+        call: CallTimes,
         life: &'a Lifecycle,
         profile: Option<WaiterProfile>,
         saved: Weak<SavedEntry>,
@@ -122,23 +108,20 @@ impl<'a> Waiter<'a> {
         let inherited = saved.upgrade().and_then(|saved| saved.lock().take());
         Self {
             key,
-            watched: [key.clone()].into(),
-            position: None,
-            has_advanced: false,
+            policy: WaitPolicy::new(profile.unwrap_or_default(), call),
+            permits: None,
             is_racing: false,
-            limits,
             life,
             profile,
             entry: inherited.filter(|_| profile.is_some()),
             tried: 0,
             is_ordered: false,
             saved,
-            yields_until: Instant::default(),
         }
     }
 
     /// Leaves the queue. After a grant out of turn, also evicts the head that did not take the key
-    /// (U5): calls that are shorter than [`HEAD_TIMEOUT`] would otherwise never remove a dead one.
+    /// (U5): calls that are shorter than [`head_timeout`] would otherwise never remove a dead one.
     pub(super) fn on_granted(&mut self) {
         if let Some(entry) = self.entry.take()
             && let QueueStatus::Behind(position) = entry.status()
@@ -148,18 +131,50 @@ impl<'a> Waiter<'a> {
         }
     }
 
-    /// Makes the waiter a caller of permits, which watches the `watched` ones.
-    pub(super) fn set_permits(&mut self, demand: PermitDemand, watched: Arc<[Key]>) {
-        self.watched = watched;
-        if let Some(profile) = &mut self.profile {
-            profile.permits = Some(demand);
+    pub(super) fn for_permits(mut self, callers: PermitCallers) -> Self {
+        self.permits = Some(callers);
+        self
+    }
+
+    /// Returns the keys whose release ends a wait.
+    pub(super) fn watched(&self) -> Arc<[Key]> {
+        self.permits
+            .as_ref()
+            .map_or_else(|| [self.key.clone()].into(), |it| Arc::clone(&it.watched))
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        self.entry
+            .as_ref()
+            .is_some_and(|it| matches!(it.status(), QueueStatus::Behind(_)))
+    }
+
+    pub(super) fn has_place(&self) -> bool {
+        self.entry
+            .as_ref()
+            .is_some_and(|it| it.status() != QueueStatus::Unavailable)
+    }
+
+    /// Joins the queue or reads the position again, and briefly waits for the answer.
+    pub(super) async fn take_place(&mut self, view_nodes: &ViewNodes, join: Join) {
+        self.join(view_nodes, join);
+        self.answer_in_time(view_nodes, join).await;
+    }
+
+    fn join(&mut self, view_nodes: &ViewNodes, join: Join) {
+        self.is_racing = false;
+        if self.has_place() {
+            self.entry.iter().for_each(QueueEntry::refresh);
+        } else {
+            self.tried = 0;
+            self.join_next_node(view_nodes, join);
         }
     }
 
     /// Adds the waiter's position to the error with which its call gives up.
     pub(super) fn explain(&self, mut error: Error) -> Error {
         if let Error::Contended { holder, .. } | Error::Exhausted { holder, .. } = &mut error
-            && let Some(position) = self.position
+            && let Some(position) = self.policy.position()
         {
             holder
                 .get_or_insert_default()
@@ -171,20 +186,12 @@ impl<'a> Waiter<'a> {
     /// Joins an existing queue before the call's first attempt (U3). Returns false if there is
     /// none, or the call's whole wait is too short for it.
     pub(super) async fn follow(&mut self, view_nodes: &ViewNodes) -> bool {
-        let (now, rtt) = (clock::now(), self.profile.unwrap_or_default().rtt);
-        if self.last_attempt_at(view_nodes) <= self.limits.started + rtt {
+        let Some(limit) = self.policy.start_yielding(clock::now()) else {
             return false;
-        }
-        // In a backlog, every call gets its turn just before its deadline. If those calls did not
-        // yield, their process would keep the key.
-        if let Some(deadline) = self.limits.deadline {
-            self.yields_until = now + deadline.saturating_since(now) / 2;
-        }
-        let last_attempt = self.last_attempt_at(view_nodes);
+        };
         if self.entry.is_none() {
             self.join_next_node(view_nodes, Join::IfNotEmpty);
         }
-        let limit = last_attempt.min(now + view_nodes.node_timeout(self.limits.ttl));
         let status = clock::within(Some(limit), self.answer(view_nodes, Join::IfNotEmpty)).await;
         matches!(status, Some(QueueStatus::Head | QueueStatus::Behind(_)))
     }
@@ -198,19 +205,12 @@ impl<'a> Waiter<'a> {
         conflict: &Conflict,
         deadline: Option<Instant>,
     ) -> bool {
-        let (life, keys) = (self.life, &Arc::clone(&self.watched));
+        let (life, keys) = (self.life, &self.watched());
         self.is_racing = false;
         if self.profile.is_none() || !conflict.is_contention() {
             return pacer.wait(life, view_nodes, keys, conflict, deadline).await;
         }
-        let entry = self.entry.as_ref();
-        match entry.filter(|entry| entry.status() != QueueStatus::Unavailable) {
-            Some(entry) => entry.refresh(),
-            None => {
-                self.tried = 0;
-                self.join_next_node(view_nodes, Join::Always);
-            }
-        }
+        self.join(view_nodes, Join::Always);
         if self.is_ordered {
             pacer.stop_reading_first();
         }
@@ -229,7 +229,7 @@ impl<'a> Waiter<'a> {
             () = stops_competing => {}
             is_due = pacer.wait(life, view_nodes, keys, conflict, deadline) => return is_due,
         }
-        self.wait_for_turn(view_nodes).await;
+        clock::within(deadline, self.wait_for_turn(view_nodes)).await;
         deadline.is_none_or(|deadline| clock::now() < deadline)
     }
 
@@ -237,29 +237,22 @@ impl<'a> Waiter<'a> {
     /// one before the deadline (U5), so that a broken queue cannot keep the call from a free key.
     pub(super) async fn wait_for_turn(&mut self, view_nodes: &ViewNodes) {
         // A newer view may move the key, and a shutdown ends the call.
-        let mut interrupted = std::pin::pin!(view_nodes.view_changed.notified());
+        let mut interrupted = pin!(view_nodes.view_changed.notified());
         interrupted.as_mut().enable();
         if view_nodes.newest().is_some() || self.life.check().is_err() {
             return;
         }
-        let (last_attempt, deadline) = (
-            self.last_attempt_at(view_nodes),
-            self.limits.deadline.unwrap_or(Instant::MAX),
-        );
-        let limit = deadline.min(clock::now() + WEIGHTED_HEAD_TIMEOUT);
+        if let Some(callers) = &mut self.permits {
+            self.policy
+                .set_call(*callers.most_urgent.borrow_and_update(), clock::now());
+        }
+        self.policy
+            .start_waiting(clock::now(), unprompted_retry_delay());
         let turn = async {
-            loop {
-                let now = clock::now();
-                let mut due = limit.min(now + unprompted_retry_delay());
-                if now < last_attempt {
-                    due = due.min(last_attempt);
-                }
-                let reached = clock::within(Some(due), self.reach_head(view_nodes)).await;
-                if reached.is_some() || due == limit || !self.is_behind_weighted_head() {
-                    return;
-                }
-                self.entry.iter().for_each(QueueEntry::refresh);
-            }
+            while let Some(QueueStatus::Behind(position)) =
+                self.answer_in_time(view_nodes, Join::Always).await
+                && self.wait_behind(view_nodes, position).await
+            {}
         };
         tokio::select! {
             biased;
@@ -268,49 +261,76 @@ impl<'a> Waiter<'a> {
         }
     }
 
-    /// Returns true if an attempt out of turn would take a permit that the head is collecting (U8).
-    pub(super) fn is_behind_weighted_head(&self) -> bool {
-        self.position
-            .is_some_and(|it| WaiterProfile::from_id(it.head).weight() > 1)
-    }
-
-    /// Waits until no waiter is known to be ahead, and evicts stalled heads meanwhile (U4).
-    async fn reach_head(&mut self, view_nodes: &ViewNodes) {
-        // A node that stops answering must not keep the waiter from a free key.
-        let own = self.profile.unwrap_or_default();
-        let (timeout, races_from) = (head_timeout(own), self.races_from());
-        while let Some(status @ QueueStatus::Behind(position)) = clock::within(
-            Some(clock::now() + timeout),
-            self.answer(view_nodes, Join::Always),
-        )
-        .await
-        {
-            let may_race = self.has_advanced && !self.is_behind_weighted_head();
-            let Some(entry) = &mut self.entry else { return };
-            let race = async {
-                clock::sleep_until(races_from).await;
-                let conflict = assumed_conflict(view_nodes, self.key, own);
-                conflict.until_free(view_nodes, &self.watched, 0).await
+    /// Follows the policy at `position`. Returns true if the position may have changed, and false if
+    /// an attempt is due. Sends nothing while one holder keeps the key.
+    async fn wait_behind(&mut self, view_nodes: &ViewNodes, position: Position) -> bool {
+        let (key, watched) = (self.key, &self.watched());
+        let (own, head) = (
+            self.profile.unwrap_or_default(),
+            WaiterProfile::from_id(position.head),
+        );
+        let Self {
+            entry: Some(entry),
+            policy,
+            permits,
+            ..
+        } = self
+        else {
+            return false;
+        };
+        // Watching a semaphore takes many reads, and its turns usually pass before they are needed.
+        let from = clock::now() + own.permits.map_or(Duration::ZERO, |_| head_timeout(own));
+        let until_free = |waiter: WaiterProfile, reads, from| async move {
+            clock::sleep_until(from).await;
+            let mut conflict = Conflict::busy_everywhere(&view_nodes.view.place(key));
+            conflict.set_needed(waiter.weight());
+            conflict.until_free(view_nodes, watched, reads).await
+        };
+        let mut free_for_head = pin!(until_free(head, 1, from).fuse());
+        let mut idle_permits = pin!(until_free(own, 1, from).fuse());
+        let mut released = pin!(until_free(own, 0, Instant::default()).fuse());
+        // Without a watch, a stalled head cannot be recognized.
+        let mut is_blind = false;
+        loop {
+            let (until, may_race) = match policy.step(clock::now()) {
+                WaitStep::WaitUntil(until) => (until, false),
+                WaitStep::RaceUntil(until) => (until, true),
+                WaitStep::Attempt => return false,
+                WaitStep::Evict(_) if is_blind => return false,
+                // If the queue has moved since `position` was read, this evicts nobody.
+                WaitStep::Evict(head) => break entry.evict(head),
+                WaitStep::Refresh => break,
             };
             tokio::select! {
                 biased;
-                _ = entry.changed_from(status) => continue,
-                Some(WatchEvent::Changed) = race, if may_race => {
-                    (self.is_racing, self.has_advanced) = (true, false);
-                    return;
+                _ = entry.changed_from(QueueStatus::Behind(position)) => return true,
+                Some(WatchEvent::Changed) = &mut released, if may_race => {
+                    policy.on_race();
+                    self.is_racing = true;
+                    return false;
                 }
-                is_overdue = until_head_is_overdue(view_nodes, self.key, &self.watched, position) => {
-                    if !is_overdue {
-                        return;
+                event = &mut free_for_head => {
+                    is_blind = event.is_none();
+                    if !(is_blind && policy.is_behind_larger_call()) {
+                        policy.on_free_for_head(clock::now(), event == Some(WatchEvent::Changed));
                     }
                 }
+                _ = &mut idle_permits, if policy.is_behind_larger_call() => {
+                    let hold = permits.as_ref().map(|it| (it.usual_hold)());
+                    policy.on_idle_permits(clock::now(), hold.unwrap_or_default());
+                }
+                () = clock::sleep_until(until) => {}
+                Some(call) = next_urgent_call(permits) => policy.set_call(call, clock::now()),
             }
-            // If the queue has moved since `position` was read, this evicts nobody, and the
-            // current head gets its own timeout.
-            entry.evict(position.head);
-            entry.refresh();
-            self.has_advanced = false;
         }
+        entry.refresh();
+        true
+    }
+
+    /// Like [`Self::answer`], but a node that stops answering does not keep the waiter from a free key.
+    async fn answer_in_time(&mut self, view_nodes: &ViewNodes, join: Join) -> Option<QueueStatus> {
+        let limit = self.policy.answer_by(clock::now());
+        clock::within(Some(limit), self.answer(view_nodes, join)).await
     }
 
     /// Waits for the node's answer. Moves on to the group's next node if that one has no queues.
@@ -330,12 +350,7 @@ impl<'a> Waiter<'a> {
                 QueueStatus::Behind(position) => Some(position),
                 _ => None,
             };
-            if position != self.position {
-                self.has_advanced = position
-                    .zip(self.position)
-                    .is_some_and(|(new, old)| new.has_advanced_from(old));
-            }
-            self.position = position;
+            self.policy.on_position(position);
             return status;
         }
         QueueStatus::Unavailable
@@ -353,58 +368,15 @@ impl<'a> Waiter<'a> {
                 join,
             )
         });
-    }
-
-    /// Returns from when the call may race the head for a released key (U5).
-    fn races_from(&self) -> Instant {
-        self.limits.deadline.map_or(Instant::MAX, |deadline| {
-            let wait = deadline.saturating_since(self.limits.started);
-            (deadline - MAX_RACE_TIME.min(wait / 2)).max(self.yields_until)
-        })
-    }
-
-    /// Returns when the call makes its last attempt out of turn: early enough for an answer.
-    fn last_attempt_at(&self, view_nodes: &ViewNodes) -> Instant {
-        self.limits.deadline.map_or(Instant::MAX, |deadline| {
-            let wait = deadline.saturating_since(self.limits.started);
-            let lead = (wait / 4).max(2 * self.profile.unwrap_or_default().rtt);
-            (deadline - lead.min(view_nodes.node_timeout(self.limits.ttl))).max(self.yields_until)
-        })
+        if let (None, Some(callers), Some(profile)) = (&self.entry, &self.permits, self.profile) {
+            self.entry =
+                QueueEntry::new(Arc::clone(&callers.local_queues), self.key, profile, join);
+        }
     }
 }
 
-/// Returns what blocks `waiter`, as far as that can be known without an attempt.
-fn assumed_conflict(view_nodes: &ViewNodes, key: &Key, waiter: WaiterProfile) -> Conflict {
-    let mut conflict = Conflict::busy_everywhere(&view_nodes.view.place(key));
-    conflict.set_needed(waiter.weight());
-    conflict
-}
-
-fn head_timeout(head: WaiterProfile) -> Duration {
-    HEAD_TIMEOUT + HEAD_ROUND_TRIPS * head.rtt
-}
-
-/// Waits until `key` has been free and the head has had time to take it. Returns false if the key
-/// cannot be watched. Sends nothing while one holder keeps the key.
-///
-/// The key may be held again by then. That proves nothing about the head: a caller outside the
-/// queue may have taken it.
-async fn until_head_is_overdue(
-    view_nodes: &ViewNodes,
-    key: &Key,
-    watched: &[Key],
-    position: Position,
-) -> bool {
-    let head = WaiterProfile::from_id(position.head);
-    let event = assumed_conflict(view_nodes, key, head)
-        .until_free(view_nodes, watched, 1)
-        .await;
-    let mut delay = head_timeout(head);
-    if event == Some(WatchEvent::Changed) {
-        // The key was in use, so the queue is probably moving.
-        let between = u32::try_from(position.ahead - 1).unwrap_or(u32::MAX);
-        delay += (HEAD_CHECK_INTERVAL * between).min(MAX_HEAD_CHECK_INTERVAL);
-    }
-    clock::sleep_until(clock::now() + delay).await;
-    event.is_some()
+async fn next_urgent_call(callers: &mut Option<PermitCallers>) -> Option<CallTimes> {
+    let most_urgent = &mut callers.as_mut()?.most_urgent;
+    most_urgent.changed().await.ok()?;
+    Some(*most_urgent.borrow())
 }

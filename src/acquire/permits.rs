@@ -1,17 +1,24 @@
 //! Semaphores, and the builder that acquires their permits.
 
 mod call;
+mod dispatcher;
 mod guard;
+mod hold_times;
+mod lane;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::call::AcquirePermitCall;
 pub use self::guard::PermitGuard;
+pub(crate) use self::lane::Semaphores;
 use crate::acquire::settings::settings;
-use crate::acquire::{Acquire, Acquiring, second_try};
+use crate::acquire::wrapper::{self, Call};
+use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
 use crate::error::Error;
+use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{IntoKey, Key};
@@ -42,14 +49,20 @@ use crate::telemetry::stats::CallMetrics;
 #[derive(Clone)]
 pub struct Permits {
     leases: Arc<Leases>,
+    semaphores: Arc<Semaphores>,
     key: Result<Key, Error>,
 }
 
 impl Permits {
-    pub(crate) fn new(leases: &Arc<Leases>, key: impl IntoKey) -> Self {
+    pub(crate) fn new(
+        leases: &Arc<Leases>,
+        semaphores: &Arc<Semaphores>,
+        key: impl IntoKey,
+    ) -> Self {
         Self {
             key: leases.check_key(key).map_err(Error::from),
             leases: Arc::clone(leases),
+            semaphores: Arc::clone(semaphores),
         }
     }
 
@@ -127,6 +140,7 @@ impl Permits {
             each,
             key: self.key.clone(),
             weight: 1,
+            semaphores: Arc::clone(&self.semaphores),
         }
     }
 }
@@ -153,6 +167,7 @@ pub struct AcquirePermit {
     each: Acquire,
     key: Result<Key, Error>,
     weight: u16,
+    semaphores: Arc<Semaphores>,
 }
 
 settings! {
@@ -170,8 +185,8 @@ settings! {
 impl AcquirePermit {
     /// Sets the number of permits to acquire, all or nothing. Defaults to one.
     ///
-    /// Later callers queue behind a call that waits for several permits. A call holds none of its
-    /// permits while it waits, so request all that you need in one call.
+    /// A call holds none of its permits while it waits. Smaller calls pass it while it has to wait
+    /// for a long holder, and otherwise let the permits drain for it.
     pub fn weight(mut self, permits: u16) -> Self {
         self.weight = permits;
         self
@@ -230,35 +245,88 @@ impl AcquirePermit {
     ) -> Result<T, Error> {
         flatten_fallible(self.with(work).await)
     }
+}
 
-    async fn take(self) -> Result<PermitGuard, Error> {
-        let taken = self.clone().take_once().await;
-        let is_too_slow = matches!(taken, Err(Error::TooSlow { .. }));
-        let Some(each) = is_too_slow.then(|| self.each.second_try()).flatten() else {
-            return taken;
-        };
-        let again = Self { each, ..self }.into_future();
-        let permit = second_try::run(&self.each.leases.executor, again, |permit| {
-            permit.loss().is_some()
-        })
-        .await;
-        permit.map_or(taken, Ok)
+impl Call for AcquirePermit {
+    type Held = PermitGuard;
+
+    fn settings(&self) -> &Acquire {
+        &self.each
     }
 
-    async fn take_once(mut self) -> Result<PermitGuard, Error> {
-        let leases = Arc::clone(&self.each.leases);
-        let mut call = CallMetrics::begin(leases.counters());
-        if !leases.readiness.is_connected() && self.key.is_ok() {
-            Box::pin(self.each.await_connect())
-                .await
-                .map_err(|it| call.failed(it))?;
+    fn settings_mut(&mut self) -> &mut Acquire {
+        &mut self.each
+    }
+
+    fn with_settings(&self, each: Acquire) -> Self {
+        Self {
+            each,
+            ..self.clone()
         }
-        let _active = leases.active_calls.enter();
-        let won = self.contend().await;
-        let (guards, started) = won.map_err(|error| call.failed(error))?;
-        call.granted(|| clock::now().saturating_since(started));
+    }
+
+    fn has_valid_keys(&self) -> bool {
+        self.key.is_ok()
+    }
+
+    fn is_lost(held: &PermitGuard) -> bool {
+        held.loss().is_some()
+    }
+
+    async fn take(&self, metrics: &mut CallMetrics) -> Result<PermitGuard, Error> {
+        self.each.leases.lifecycle().check()?;
+        let call = AcquirePermitCall {
+            each: self.each.clone(),
+            semaphore: self.key.clone()?,
+            weight: self.weight,
+            limits: self.each.limits()?,
+        };
+        let mut attempts = 0;
+        let won = self.win(&call, &mut attempts).await;
+        events::attempts(attempts);
+        let guards = won.map_err(|error| call.limits.give_up(attempts, error))?;
+        for guard in &guards {
+            call.call_for(&call.semaphore).check_still_valid(guard)?;
+        }
+        metrics.granted(|| clock::now().saturating_since(call.limits.started));
         guards.iter().for_each(|guard| guard.begin(None));
-        Ok(PermitGuard::new(guards))
+        Ok(PermitGuard::new(
+            guards,
+            self.semaphores.hold_times.start(&call.semaphore),
+        ))
+    }
+}
+
+impl AcquirePermit {
+    /// Takes free permits directly, unless others wait for them. Otherwise waits in a lane.
+    async fn win(&self, call: &AcquirePermitCall, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
+        let (leases, is_one_try) = (&self.each.leases, self.each.retry.is_one_try());
+        loop {
+            call.limit(&leases.nodes())?;
+            let mut refusal = None;
+            if is_one_try || !self.semaphores.has_waiters(&call.semaphore) {
+                match call.attempt_unless_queued(attempts).await {
+                    Ok(Some(guards)) => return Ok(guards),
+                    Ok(None) => {}
+                    Err(error) if call.is_out_of_time() || !error.is_transient() => {
+                        return Err(error);
+                    }
+                    Err(error) => refusal = Some(error),
+                }
+            }
+            let caller = self.semaphores.join(call, refusal, dispatcher::spawn);
+            let guards = leases.suspended(caller.wait(attempts)).await??;
+            // A caller that was not polled for a whole TTL waits again.
+            if guards
+                .iter()
+                .filter_map(|guard| guard.lease().check_unused())
+                .count()
+                == 0
+                || call.is_out_of_time()
+            {
+                return Ok(guards);
+            }
+        }
     }
 }
 
@@ -273,6 +341,6 @@ impl IntoFuture for AcquirePermit {
             events::acquire(1, Some((key, &replicas)))
         });
         let fence = |permit: &PermitGuard| Some(permit.fence());
-        Acquiring::new(&origin, span, self.take(), fence)
+        Acquiring::new(&origin, span, wrapper::run(self), fence)
     }
 }

@@ -5,6 +5,7 @@ use crate::acquire::failure::FailedAttempt;
 use crate::acquire::retry::Limits;
 use crate::clock;
 use crate::error::Error;
+use crate::proto::operation::machine::Refusal;
 use crate::proto::operation::split_vote::{SplitStep, SplitVotes};
 use crate::proto::time::Instant;
 
@@ -20,6 +21,8 @@ pub(super) struct Restarts {
     views: u32,
     has_reconnected: bool,
     splits: SplitVotes,
+    /// The contention error of the split vote that the latest attempt has repeated.
+    split_error: Option<Error>,
 }
 
 impl Restarts {
@@ -30,6 +33,7 @@ impl Restarts {
             views: 0,
             has_reconnected: false,
             splits: SplitVotes::default(),
+            split_error: None,
         }
     }
 
@@ -40,6 +44,14 @@ impl Restarts {
         failed: &mut FailedAttempt,
         is_last: bool,
     ) -> Result<bool, Error> {
+        // A repetition that the deadline cut short says nothing about the nodes.
+        if let Some(error) = self
+            .split_error
+            .take()
+            .filter(|_| failed.is_less_specific(&self.limits))
+        {
+            failed.error = error;
+        }
         if clock::now() < self.deadline {
             if failed.is_outdated
                 && self.views < MAX_VIEW_RESTARTS
@@ -68,17 +80,27 @@ impl Restarts {
             .record(&denied, times, node_timeout, rand::random())
         {
             SplitStep::RetryAt(time) => {
-                // Past the caller's limit, another attempt must also have time to finish.
+                // Another attempt must have time to finish.
                 let is_in_time = self
                     .limits
                     .answer_by()
-                    .is_none_or(|limit| time < limit || time + failed.elapsed() < self.deadline);
+                    .is_none_or(|limit| time + failed.elapsed() < limit.max(self.deadline));
                 if is_in_time {
+                    self.split_error = Some(failed.error.clone());
                     clock::sleep_until(time).await;
                 }
                 is_in_time
             }
             SplitStep::Held => false,
+            // Only other callers were in the way.
+            SplitStep::Undecided
+                if denied
+                    .refusals
+                    .iter()
+                    .all(|it| matches!(it.1, Refusal::Busy(_))) =>
+            {
+                false
+            }
             SplitStep::Undecided => {
                 let placement = nodes.view.place(&key);
                 failed.error = nodes.no_quorum(&key, denied.granted, &placement, denied.refusals);

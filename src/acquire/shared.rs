@@ -15,6 +15,7 @@ use crate::lease::reuse::readers::{ReadTerms, SharedKey};
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 use crate::proto::lease_record::state::LeaseState;
+use crate::runtime::task;
 use crate::telemetry::stats::CallMetrics;
 
 impl Acquire {
@@ -68,12 +69,26 @@ impl Acquire {
         if let Some(guard) = acquire_call.join_readers(&place, metrics) {
             return Ok(guard);
         }
-        // One reader of this process queues with its writers. The others join its lease.
+        let result = self.read_in_turn(acquire_call, &place, metrics).await;
+        // The next reader has been woken on this worker, which the caller may be about to block.
+        if result.is_ok() && place.turn.try_lock().is_err() {
+            task::requeue().await;
+        }
+        result.and_then(|guard| acquire_call.check_still_valid(&guard).map(|()| guard))
+    }
+
+    /// One reader of this process queues with its writers. The others join its lease.
+    async fn read_in_turn(
+        &self,
+        acquire_call: AcquireCall<'_>,
+        place: &SharedKey,
+        metrics: &mut CallMetrics,
+    ) -> Result<Guard, Error> {
         let (_first, inherited) = if self.retry.is_one_try() {
             (None, None)
         } else {
-            let (first, inherited) = acquire_call.become_first(&place).await?;
-            if let Some(guard) = acquire_call.join_readers(&place, metrics) {
+            let (first, inherited) = acquire_call.become_first(place).await?;
+            if let Some(guard) = acquire_call.join_readers(place, metrics) {
                 return Ok(guard);
             }
             (Some(first), inherited)

@@ -30,11 +30,12 @@ use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
 
-use self::watches::{KeysWatch, QuorumWatch};
+pub(super) use self::watches::KeysWatch;
+use self::watches::QuorumWatch;
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::fairness::MAX_FREE_READS;
-use crate::node::WatchEvent;
+use crate::node::{Node, Watch, WatchEvent};
 use crate::proto::backoff::Backoff;
 use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::{CurrentHolder, NodeErrorKind};
@@ -93,6 +94,8 @@ fn is_overload(refusal: &Refusal) -> bool {
 fn serves_no_view(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Stale(None))
 }
+
+type StartWatch = fn(&dyn Node, &Key) -> Option<Watch>;
 
 /// The holders that blocked an attempt, and the nodes on which they did.
 #[derive(Debug)]
@@ -204,7 +207,32 @@ impl Conflict {
 
     /// Watches for enough of `keys` to become free. Returns `None` if too few can be watched.
     fn watch(&self, view_nodes: &ViewNodes, keys: &[Key]) -> Option<KeysWatch> {
-        let watch = |key| self.watch_one(view_nodes, key);
+        self.watch_with(view_nodes, keys, |node, key| node.watch(key))
+    }
+
+    /// Watches for enough different `permits` to be free or released, each at least once (U10).
+    pub(super) fn watch_turnover(
+        &self,
+        view_nodes: &ViewNodes,
+        permits: &[Key],
+    ) -> Option<KeysWatch> {
+        self.watch_with(view_nodes, permits, |node, permit| node.observe(permit))
+    }
+
+    /// Returns how long a waiter that hears nothing waits for its next attempt.
+    pub(super) fn retry_delay(&self) -> Duration {
+        let delay = unprompted_retry_delay();
+        self.free_in
+            .map_or(delay, |free_in| delay.min(free_in + EXPIRY_MARGIN))
+    }
+
+    fn watch_with(
+        &self,
+        view_nodes: &ViewNodes,
+        keys: &[Key],
+        start: StartWatch,
+    ) -> Option<KeysWatch> {
+        let watch = |key| self.watch_one(view_nodes, key, start);
         let watches: Vec<_> = keys.iter().filter_map(watch).collect();
         let needed = self.needed.min(keys.len());
         (watches.len() >= needed).then_some(KeysWatch {
@@ -217,7 +245,12 @@ impl Conflict {
     /// Watches every blocked node that could be part of a quorum. Watching a bare majority is not
     /// enough, because a node may keep an orphaned entry. Returns `None` if too few nodes can be
     /// watched.
-    fn watch_one(&self, view_nodes: &ViewNodes, key: &Key) -> Option<QuorumWatch> {
+    fn watch_one(
+        &self,
+        view_nodes: &ViewNodes,
+        key: &Key,
+        start: StartWatch,
+    ) -> Option<QuorumWatch> {
         debug_assert!(self.reachable.minus(self.blocked).is_empty());
         // Overloaded or unreachable nodes get no further requests.
         if !self.is_contention() {
@@ -232,7 +265,7 @@ impl Conflict {
         let mut rest = self.blocked;
         for voter in self.reachable.iter() {
             let node = &view_nodes.handle(self.placement.node(voter)).node;
-            if let Some(watch) = node.watch(key) {
+            if let Some(watch) = start(&**node, key) {
                 watching.watches.push((voter, watch));
                 rest = rest.without(voter);
             }

@@ -1,37 +1,89 @@
-//! Acquires a renewing lease again if it expired while its call was not polled, as happens in a
-//! buffered stream with a slow consumer.
-//!
-//! The first grant is not renewed until the caller takes it, or a future that is never polled again
-//! would keep its key. A caller that has come back gets one attempt in a background task, so that
-//! this lease is renewed however late the next poll is.
+//! The steps that every acquire call has, whatever kind of lock it takes.
 
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tokio::task::coop;
 
 use crate::acquire::{Acquire, Acquiring};
-use crate::runtime::executor::Executor;
+use crate::error::Error;
+use crate::telemetry::stats::CallMetrics;
 
-impl Acquire {
-    /// Returns the settings for a second try after [`TooSlow`](crate::Error::TooSlow), if the call gets one.
-    pub(super) fn second_try(&self) -> Option<Self> {
-        let is_due = self.keep_alive.is_some() && !self.rare().is_second_try;
-        is_due.then(|| {
-            let mut again = self.clone().wait(Duration::ZERO);
-            again.rare_mut().is_second_try = true;
-            again
-        })
+/// The builder of one kind of lock.
+pub(super) trait Call: IntoFuture<IntoFuture = Acquiring<Self::Held>> {
+    type Held: Send + 'static;
+
+    fn settings(&self) -> &Acquire;
+
+    fn settings_mut(&mut self) -> &mut Acquire;
+
+    fn with_settings(&self, settings: Acquire) -> Self;
+
+    /// Returns false if the call will fail for its keys, and so need not wait for a connection.
+    fn has_valid_keys(&self) -> bool;
+
+    /// Takes the lock on a connected router, and records the grant in `metrics`.
+    fn take(
+        &self,
+        metrics: &mut CallMetrics,
+    ) -> impl Future<Output = Result<Self::Held, Error>> + Send;
+
+    fn is_lost(held: &Self::Held) -> bool;
+
+    /// Returns true if the call failed because a lease ended before its caller could get it.
+    fn was_too_slow(error: &Error) -> bool {
+        matches!(error, Error::TooSlow { .. })
     }
 }
 
-/// Runs a second try. Returns its guard, unless the try has failed or the guard `is_lost` by now.
-pub(super) async fn run<G: Send + 'static>(
-    executor: &Executor,
-    call: Acquiring<G>,
-    is_lost: fn(&G) -> bool,
-) -> Option<G> {
-    let (sender, result) = oneshot::channel();
-    executor.spawn(async { drop(sender.send(call.await)) });
-    let guard = result.await.ok()?.ok()?;
-    (!is_lost(&guard)).then_some(guard)
+/// Runs `call` to completion.
+#[allow(
+    clippy::manual_async_fn,
+    reason = "an async fn would store `call` twice"
+)]
+pub(super) fn run<C: Call>(mut call: C) -> impl Future<Output = Result<C::Held, Error>> {
+    async move {
+        // With retained leases or in-memory nodes, a call may never wait. Without this yield point,
+        // a task that acquires in a loop would starve other tasks.
+        coop::consume_budget().await;
+        let mut metrics = CallMetrics::begin(call.settings().leases.counters());
+        if !call.settings().leases.readiness.is_connected() && call.has_valid_keys() {
+            let connected = Box::pin(call.settings_mut().await_connect()).await;
+            connected.map_err(|error| metrics.failed(error))?;
+        }
+        let _active = call.settings().leases.active_calls.enter();
+        // The box keeps the error out of this future, which every waiter has.
+        let failure = match call.take(&mut metrics).await {
+            Ok(held) => return Ok(held),
+            Err(error) => Box::pin(second_try(&call, metrics.failed(error))),
+        };
+        failure.await
+    }
+}
+
+/// Acquires a renewing lease again if it expired while its call was not polled, as happens in a
+/// buffered stream with a slow consumer. Otherwise returns `error`.
+///
+/// The first grant is not renewed until the caller takes it, or a future that is never polled again
+/// would keep its key. A caller that has come back gets one attempt in a background task, so that
+/// this lease is renewed however late the next poll is.
+async fn second_try<C: Call>(call: &C, error: Error) -> Result<C::Held, Error> {
+    let first = call.settings();
+    if !C::was_too_slow(&error) || first.keep_alive.is_none() || first.rare().is_second_try {
+        return Err(error);
+    }
+    let mut settings = first.clone().wait(Duration::ZERO);
+    settings.rare_mut().is_second_try = true;
+    let (again, (sender, result)) = (
+        call.with_settings(settings).into_future(),
+        oneshot::channel(),
+    );
+    first
+        .leases
+        .executor
+        .spawn(async { drop(sender.send(again.await)) });
+    match result.await {
+        Ok(Ok(held)) if !C::is_lost(&held) => Ok(held),
+        _ => Err(error),
+    }
 }

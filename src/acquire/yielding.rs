@@ -11,10 +11,19 @@ use crate::error::Error;
 use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::ticket::Ticket;
 use crate::proto::node::wait_queue::WaiterProfile;
+use crate::proto::operation::waiting::CallTimes;
 
 impl<'a> AcquireCall<'a> {
     fn may_queue(&self) -> bool {
         self.call.retry.is_event_driven() && !self.bypasses_queue()
+    }
+
+    pub(super) fn times(&self) -> CallTimes {
+        CallTimes {
+            started: self.limits.started,
+            deadline: self.limits.deadline,
+            node_timeout: self.node_timeout(),
+        }
     }
 
     pub(super) fn waiter(&self, turn: &Turn, rtt: Duration) -> Box<Waiter<'a>> {
@@ -26,7 +35,7 @@ impl<'a> AcquireCall<'a> {
             permits: None,
         });
         let saved = turn.as_ref().map(Ticket::saved_entry).unwrap_or_default();
-        Box::new(Waiter::new(self.key, self.limits, life, profile, saved))
+        Box::new(Waiter::new(self.key, self.times(), life, profile, saved))
     }
 
     /// Returns true if this process has just held the key and others may be queued for it (U3).
@@ -66,7 +75,7 @@ impl<'a> AcquireCall<'a> {
                 if let Some(ticket) = turn {
                     ticket.failed(&self.queue_error(&QueueHistory::Held));
                 }
-                waiter.wait_for_turn(&view_nodes).await;
+                clock::within(self.limits.deadline, waiter.wait_for_turn(&view_nodes)).await;
             } else if let Some(pause) = pause {
                 yield_key(pause, self.limits.deadline).await;
             }

@@ -19,7 +19,7 @@ use crate::telemetry::stats::Counters;
 pub(crate) struct LeaseContext {
     pub(crate) scheduler: Arc<Scheduler>,
     pub(super) renewals: Arc<RenewalQueue>,
-    pub(super) outstanding: OutstandingOperations,
+    pub(crate) outstanding: OutstandingOperations,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) counters: Arc<Counters>,
     pub(crate) token_bits: TokenBits,

@@ -93,11 +93,6 @@ impl Streak {
         self.grants > 0 && self.demand != Demand::None || self.is_due(max_local_handoffs)
     }
 
-    /// Returns true if the streak has begun, and has not reached its limit.
-    pub(crate) fn may_continue(self, max_local_handoffs: u32) -> bool {
-        self.grants > 0 && !self.is_due(max_local_handoffs)
-    }
-
     /// Returns how long the last grant took.
     pub(crate) fn rtt(self) -> Duration {
         Duration::from_micros(self.rtt.into())

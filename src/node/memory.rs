@@ -12,7 +12,7 @@ use futures_core::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use self::queues::MemoryQueues;
+pub(crate) use self::queues::MemoryQueues;
 use super::{Interest, Node, RecallSink, ReplyTo, Watch, WatchEvent, Watchers};
 use crate::clock;
 use crate::node::wait_queue::WaitQueues;

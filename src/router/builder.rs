@@ -318,6 +318,12 @@ impl RouterBuilder {
         };
         let (connector, leases) =
             Connector::new(config, configured, known, options, registry, executor)?;
-        Ok((connector, Router { leases }))
+        Ok((
+            connector,
+            Router {
+                leases,
+                semaphores: Arc::default(),
+            },
+        ))
     }
 }

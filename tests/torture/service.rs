@@ -5,6 +5,7 @@
 //! granted, no waiter starves, and nothing leaks.
 
 mod application;
+mod bursts;
 mod ledger;
 mod leftovers;
 mod locks;
@@ -112,6 +113,7 @@ fn round(seed: u64, event: Event) -> Arc<Ledger> {
     }
     ledger.check_winners();
     leftovers::check(&servers, heap, APPLICATIONS, &ledger);
+    bursts::run(seed, &ledger);
     ledger
 }
 

@@ -35,7 +35,7 @@ enum Load {
 }
 
 /// The name, the unit, the servers, the rounds and the load of each scene.
-const SCENES: [(&str, &str, usize, usize, Load); 11] = [
+const SCENES: [(&str, &str, usize, usize, Load); 12] = [
     ("scope-1", "locks/s", 1, 7, Load::Scope { tasks: 1 }),
     ("scope-16", "locks/s", 1, 7, Load::Scope { tasks: 16 }),
     ("scope-256", "locks/s", 1, 7, Load::Scope { tasks: 256 }),
@@ -54,6 +54,13 @@ const SCENES: [(&str, &str, usize, usize, Load); 11] = [
         "permits-6",
         "% in use",
         1,
+        3,
+        Load::Saturation { routers: 6 },
+    ),
+    (
+        "permits-quorum",
+        "% in use",
+        3,
         3,
         Load::Saturation { routers: 6 },
     ),

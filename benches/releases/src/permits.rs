@@ -17,7 +17,9 @@ const TURN: Duration = Duration::from_secs(3);
 async fn connect(urls: &[String], routers: usize) -> Vec<Permits> {
     let mut semaphores = Vec::new();
     for _ in 0..routers {
-        let builder = crate::builder(urls).permits("api", PERMITS);
+        let builder = crate::builder(urls)
+            .replicas(urls.len())
+            .permits("api", PERMITS);
         semaphores.push(builder.connect().await.unwrap().permits("api"));
     }
     semaphores

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::acquire::many::call::AcquireAllCall;
 use crate::acquire::many::check_count;
 use crate::acquire::many::guard_set::GuardSet;
-use crate::acquire::second_try;
 use crate::acquire::settings::settings;
+use crate::acquire::wrapper::{self, Call};
 use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
 use crate::error::Error;
@@ -168,67 +168,79 @@ impl AcquireAll {
     ) -> Result<T, Error> {
         flatten_fallible(self.with(work).await)
     }
+}
 
-    async fn take(mut self) -> Result<GuardSet, Error> {
-        let leases = Arc::clone(&self.each.leases);
-        let mut call = CallMetrics::begin(leases.counters());
-        if !leases.readiness.is_connected() && self.keys.as_ref().is_ok_and(|keys| !keys.is_empty())
-        {
-            Box::pin(self.each.await_connect())
-                .await
-                .map_err(|it| call.failed(it))?;
+impl Call for AcquireAll {
+    type Held = GuardSet;
+
+    fn settings(&self) -> &Acquire {
+        &self.each
+    }
+
+    fn settings_mut(&mut self) -> &mut Acquire {
+        &mut self.each
+    }
+
+    fn with_settings(&self, each: Acquire) -> Self {
+        Self {
+            each,
+            keys: self.keys.clone(),
+            shared: self.shared.clone(),
         }
+    }
+
+    fn has_valid_keys(&self) -> bool {
+        self.keys.as_ref().is_ok_and(|keys| !keys.is_empty())
+    }
+
+    fn is_lost(held: &GuardSet) -> bool {
+        held.loss().is_some()
+    }
+
+    fn was_too_slow(error: &Error) -> bool {
+        match error {
+            Error::TimedOut { last, .. } => Self::was_too_slow(last),
+            error => matches!(error, Error::TooSlow { .. }),
+        }
+    }
+
+    async fn take(&self, metrics: &mut CallMetrics) -> Result<GuardSet, Error> {
+        let leases = &self.each.leases;
         // Count the call twice: waiting for a key suspends one count, but other keys stay locked.
-        let _active = [(); 2].map(|()| leases.active_calls.enter());
-        let life = leases.lifecycle().check();
-        life.map_err(|error| call.failed(error))?;
-        let keys = self.keys.and_then(|keys| match keys.len() {
-            0 => Err(Error::NoKeys),
-            given => check_count(given).map(|()| keys),
-        });
-        let keys = keys.map_err(|error| call.failed(error))?;
-        if let Some(key) = self.shared.first() {
-            let allowed = self.each.check_shared(key);
-            allowed.map_err(|error| call.failed(error))?;
+        let _active = leases.active_calls.enter();
+        leases.lifecycle().check()?;
+        let keys = self.keys.as_ref().map_err(Error::clone)?;
+        match keys.len() {
+            0 => return Err(Error::NoKeys),
+            given => check_count(given)?,
         }
-        let limits = self.each.limits();
-        let acquire_call = AcquireAllCall {
-            limits: limits.map_err(|error| call.failed(error))?,
+        if let Some(key) = self.shared.first() {
+            self.each.check_shared(key)?;
+        }
+        let limits = self.each.limits()?;
+        let call = AcquireAllCall {
+            limits,
             reader: self.each.clone().shared(),
-            shared: self.shared,
-            each: self.each,
+            shared: self.shared.clone(),
+            each: self.each.clone(),
         };
         // The wait bounds the loop.
         loop {
-            let won = acquire_call.win(&keys).await;
-            if let Some(guards) = won.map_err(|error| call.failed(error))? {
-                call.granted(|| clock::now().saturating_since(acquire_call.limits.started));
+            if let Some(guards) = call.win(keys).await? {
+                metrics.granted(|| clock::now().saturating_since(limits.started));
                 guards.iter().for_each(|guard| guard.begin(None));
+                // A key that needed more attempts has recorded them.
+                if guards.iter().all(|guard| guard.attempts() == 1) {
+                    events::attempts(1);
+                }
                 return Ok(GuardSet::new(guards));
             }
             // After a shutdown, the next round fails with `Closed`.
-            let is_late = acquire_call
-                .limits
-                .deadline
-                .is_some_and(|end| clock::now() >= end);
-            if (is_late || acquire_call.each.retry.is_one_try()) && !leases.lifecycle().is_shut() {
-                break;
+            let is_late = limits.deadline.is_some_and(|end| clock::now() >= end);
+            if (is_late || self.each.retry.is_one_try()) && !leases.lifecycle().is_shut() {
+                return Err(call.too_slow(keys));
             }
         }
-        let error = call.failed(acquire_call.too_slow(&keys));
-        let Some(each) = acquire_call.each.second_try() else {
-            return Err(error);
-        };
-        let again = Self {
-            each,
-            keys: Ok(keys),
-            shared: acquire_call.shared,
-        };
-        let guards = second_try::run(&leases.executor, again.into_future(), |guards| {
-            guards.loss().is_some()
-        })
-        .await;
-        guards.ok_or(error)
     }
 }
 
@@ -239,7 +251,12 @@ impl IntoFuture for AcquireAll {
     fn into_future(self) -> Acquiring<GuardSet> {
         let origin = self.each.leases.lifecycle().origin.clone();
         let keys = self.keys.as_ref().map_or(0, Vec::len);
-        Acquiring::new(&origin, events::acquire(keys, None), self.take(), |_| None)
+        Acquiring::new(
+            &origin,
+            events::acquire(keys, None),
+            wrapper::run(self),
+            |_| None,
+        )
     }
 }
 

@@ -327,6 +327,9 @@ impl AcquireAllCall {
 
     /// Extends those of `guards` that have too little time left.
     async fn extend_expiring(&self, guards: &[Guard]) -> Result<(), Error> {
+        for guard in guards {
+            guard.lease().check_unused();
+        }
         let fresh_until = clock::now() + self.min_remaining();
         let is_stale = |guard: &&Guard| guard.extended_until() < fresh_until;
         let stale: Vec<&Guard> = guards.iter().filter(is_stale).collect();

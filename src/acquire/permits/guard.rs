@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::acquire::many::GuardSet;
+use crate::acquire::permits::hold_times::HoldTimer;
 use crate::clock;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Guard, Released};
@@ -17,13 +18,15 @@ use crate::proto::time::Instant;
 #[must_use = "dropping a permit releases it"]
 pub struct PermitGuard {
     leases: GuardSet,
+    _timer: HoldTimer,
 }
 
 impl PermitGuard {
     /// Creates the guard. `guards` must be non-empty and sorted by permit number.
-    pub(super) fn new(guards: Vec<Guard>) -> Self {
+    pub(super) fn new(guards: Vec<Guard>, timer: HoldTimer) -> Self {
         Self {
             leases: GuardSet::new(guards),
+            _timer: timer,
         }
     }
 

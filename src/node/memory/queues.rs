@@ -11,7 +11,7 @@ use crate::proto::node::wait_queue::{WaitQueue, WaiterId, WaiterProfile};
 use crate::runtime::shrink::shrink_if_sparse;
 
 #[derive(Debug, Default)]
-pub(super) struct MemoryQueues(Mutex<State>);
+pub(crate) struct MemoryQueues(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {

@@ -385,3 +385,25 @@ async fn a_single_attempt_does_not_wait_for_a_slow_view_refresh() {
     let error = timeout(ms(200), attempt).await.unwrap().unwrap_err();
     assert!(error.is_transient(), "{error}");
 }
+
+/// The script builds the names of permits by itself, and a release must find them.
+#[tokio::test]
+async fn every_permit_of_the_largest_semaphore_has_its_own_entry() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let builder = cluster
+        .builder()
+        .permits(KEY, 1_024)
+        .node_timeout(TEST_TIMEOUT);
+    let router = builder.connect().await.unwrap();
+    let calls = (0..16).map(|_| router.permits(KEY).acquire().weight(64).into_future());
+    let held = futures_util::future::try_join_all(calls).await.unwrap();
+    assert_eq!(
+        locked(&cluster),
+        (0..1_024).map(|it| format!("{KEY}#{it}")).collect()
+    );
+    drop(held);
+    eventually(TEST_TIMEOUT, "all are released", || {
+        locked(&cluster).is_empty()
+    })
+    .await;
+}

@@ -11,7 +11,9 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_core::span::Current;
 
-use ringlock_test_support::{BRIEF_TTL, RedisServer, TEST_TIMEOUT, ms, name};
+use ringlock_test_support::{Arm, BRIEF_TTL, RedisServer, TEST_TIMEOUT, ms, name};
+
+use crate::kinds::alike::for_each_kind;
 
 /// An event, or a span with its fields at its close.
 #[derive(Clone, Debug)]
@@ -413,4 +415,22 @@ fn a_node_that_lost_its_data_is_reported_until_it_is_back() {
         assert_ne!(moved.fields["to"], moved.fields["from"]);
         assert_eq!(moved.fields["joint"], "false");
     }
+}
+
+#[test]
+fn every_kind_of_lock_records_its_attempts_and_outcome() {
+    reported(async |listener| {
+        let last_span = || {
+            let span = listener.spans().pop().unwrap();
+            ["attempts", "outcome"].map(|field| span.fields.get(field).cloned().unwrap_or_default())
+        };
+        for_each_kind(&[Arm::Memory], async |kind, _, [router, other]| {
+            drop(kind.lock(&router, TEST_TIMEOUT).await.unwrap());
+            assert_eq!(last_span(), ["1", "granted"]);
+            let _held = kind.block(&other).await;
+            assert!(kind.lock(&router, ms(0)).await.is_err());
+            assert_eq!(last_span(), ["1", "timed_out"]);
+        })
+        .await;
+    });
 }

@@ -6,7 +6,7 @@ use redis::Commands;
 use ringlock::{Permits, Router};
 use ringlock_test_support::{Arm, Cluster, KEY, TEST_TIMEOUT, TestNode, eventually, ms};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 
 const HOLD: Duration = Duration::from_millis(100);
 
@@ -91,7 +91,7 @@ async fn long_jobs_do_not_overtake_a_call_for_all_permits() {
     );
 }
 
-/// The head is a process that never takes its two permits.
+/// The head is a process that insists on two permits, and never takes them.
 #[tokio::test]
 async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
     let cluster = Cluster::start(Arm::Redis, 1);
@@ -112,7 +112,7 @@ async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
     let (first, second) = (connect().await, connect().await);
     let (queue, head) = (
         format!("ringlock!q:{KEY}#*"),
-        "00000000000000012000002003000001",
+        "00000000000000012fff002003000001",
     );
     let queued = || server.client().zcard::<_, usize>(&queue).unwrap();
     let mut process = server.client();
@@ -140,24 +140,104 @@ async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
 
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
-async fn a_short_wait_does_not_overtake_a_call_for_all_permits() {
-    let cluster = Cluster::start(Arm::Memory, 1);
+async fn small_calls_pass_a_large_one_that_waits_for_a_long_holder() {
+    for (nodes, is_same_router, wait) in [
+        (1, false, 20),
+        (1, true, 15_000),
+        (3, false, 15_000),
+        (3, true, 20),
+    ] {
+        let cluster = Cluster::start(Arm::Memory, nodes);
+        let permits = connect(&cluster).await.permits(KEY);
+        let large = if is_same_router {
+            permits.clone()
+        } else {
+            connect(&cluster).await.permits(KEY)
+        };
+        let outer = permits.acquire().keep_alive().await.unwrap();
+        let all = tokio::spawn(large.acquire().weight(3).wait(ms(60_000)).into_future());
+        sleep(HOLD).await;
+        let started = Instant::now();
+        for _ in 0..300 {
+            let _nested = permits.acquire().wait(ms(wait)).await.unwrap();
+            sleep(HOLD).await;
+        }
+        assert!(started.elapsed() < 305 * HOLD, "{:?}", started.elapsed());
+        drop(outer);
+        drop(timeout(HOLD, all).await.unwrap().unwrap().unwrap());
+    }
+}
+
+/// The quick stream evicts the large call, and the slow one then takes the permits again.
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn streams_of_small_calls_do_not_starve_a_large_one() {
+    for nodes in [1, 3] {
+        let (cluster, mut streams) = (Cluster::start(Arm::Memory, nodes), JoinSet::new());
+        for hold in [2_000, 2_000, 10] {
+            let permits = connect(&cluster).await.permits(KEY);
+            streams.spawn(async move {
+                while permits.with(async |_| sleep(ms(hold)).await).await.is_ok() {}
+            });
+            sleep(ms(700)).await;
+        }
+        let call = connect(&cluster).await.permits(KEY).acquire().weight(3);
+        drop(call.wait(ms(5_000)).await.unwrap());
+        assert!(streams.try_join_next().is_none(), "a small call failed");
+    }
+}
+
+#[tokio::test]
+async fn renewals_of_a_long_holder_do_not_make_a_large_call_insist() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let TestNode::Redis(server) = &cluster.nodes[0] else {
+        panic!("no server");
+    };
+    let queue = || {
+        server
+            .client()
+            .zrange::<_, Vec<String>>(format!("ringlock!q:{KEY}#*"), 0, -1)
+            .unwrap()
+    };
     let permits = connect(&cluster).await.permits(KEY);
     let held = permits.acquire().await.unwrap();
-    let all = tokio::spawn(
-        connect(&cluster)
-            .await
-            .permits(KEY)
-            .acquire()
-            .weight(3)
-            .into_future(),
-    );
-    sleep(HOLD).await;
-    let error = permits.acquire().wait(ms(500)).await.unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        "gave up after 500ms, in the wait queue behind 1 other process"
-    );
-    drop(held);
+    let all = tokio::spawn(permits.acquire().weight(3).into_future());
+    eventually(TEST_TIMEOUT, "it watches the permits", || {
+        server.tracked_keys() >= 3
+    })
+    .await;
+    let (before, reads) = (queue(), server.call_count("get"));
+    held.extend().await.unwrap();
+    eventually(TEST_TIMEOUT, "it reads the permit again", || {
+        server.call_count("get") > reads && server.tracked_keys() >= 3
+    })
+    .await;
+    assert_eq!(queue(), before);
+    drop((permits.acquire().await.unwrap(), held));
     drop(all.await.unwrap().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn waiters_far_from_the_server_are_served_in_batches() {
+    for nodes in [1, 3] {
+        let cluster = Cluster::start(Arm::Memory, nodes);
+        let router = cluster
+            .builder()
+            .replicas(nodes)
+            .permits(KEY, 60)
+            .connect()
+            .await
+            .unwrap();
+        let (permits, rtt) = (router.permits(KEY), ms(10));
+        let all = permits.acquire().weight(60).await.unwrap();
+        (0..nodes).for_each(|node| cluster.memory(node).set_delay(rtt));
+        let mut unpolled = permits.acquire().into_future();
+        assert!(timeout(HOLD, &mut unpolled).await.is_err());
+        let calls: JoinSet<_> = (1..60).map(|_| permits.acquire().into_future()).collect();
+        sleep(HOLD).await;
+        drop(all);
+        let granted = timeout(6 * rtt, calls.join_all()).await.unwrap();
+        assert!(granted.iter().all(Result::is_ok) && unpolled.await.is_ok());
+    }
 }

@@ -58,7 +58,10 @@ impl Application {
         habits.extend([Habit::Block, Habit::ConsumeSlowly].get(self.index));
         for mode in MODES {
             habits.push(Habit::Contend(mode, &[Kind::Exclusive, Kind::Shared]));
-            habits.push(Habit::Contend(mode, &[Kind::Permit]));
+            habits.push(Habit::Contend(
+                mode,
+                &[Kind::Permit, Kind::Permit, Kind::TwoPermits],
+            ));
         }
         let (application, mut tasks) = (Arc::new(self), JoinSet::new());
         for (habit, number) in habits.into_iter().zip(0..) {
@@ -185,7 +188,7 @@ impl Application {
     }
 
     fn hot_key(&self, mode: &str, kind: Kind) -> String {
-        let name = if kind == Kind::Permit {
+        let name = if matches!(kind, Kind::Permit | Kind::TwoPermits) {
             "permits"
         } else {
             "lock"
@@ -198,6 +201,7 @@ impl Application {
         let key = self.hot_key(mode, kind);
         let usage = match kind {
             Kind::Permit => (1, HOT_PERMITS),
+            Kind::TwoPermits => (2, HOT_PERMITS),
             Kind::Shared => (1, 100),
             _ => (100, 100),
         };

@@ -25,6 +25,8 @@ pub(super) enum Finding {
     FreeKeyRefused,
     NoWinner,
     Starved,
+    /// Waits stayed long after a burst or a stall.
+    NoRecovery,
     KeysLeft,
     TrackedKeysLeft,
     HeapLeft,

@@ -15,6 +15,7 @@ pub(super) enum Kind {
     /// A lease that is handed over and adopted.
     Adopted,
     Election,
+    TwoPermits,
 }
 
 /// A lock that is renewed until it is dropped.
@@ -26,7 +27,7 @@ pub(super) enum Held {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::Exclusive,
         Self::Shared,
         Self::Permit,
@@ -34,6 +35,7 @@ impl Kind {
         Self::Retained,
         Self::Adopted,
         Self::Election,
+        Self::TwoPermits,
     ];
 
     pub(super) async fn lock(
@@ -54,8 +56,14 @@ impl Kind {
                 let lease = call.await?.hand_over()?;
                 Held::Key(router.adopt(&lease).keep_alive().await?)
             }
-            Self::Permit => {
-                let call = router.permits(key).acquire();
+            Self::Permit | Self::TwoPermits => {
+                let permits = router.permits(key);
+                let weight = if self == Self::Permit {
+                    1
+                } else {
+                    permits.limit()?.min(2)
+                };
+                let call = permits.acquire().weight(weight);
                 Held::Permit(call.wait(wait).keep_alive().await?)
             }
             Self::Set => {

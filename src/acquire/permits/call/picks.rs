@@ -12,7 +12,7 @@ const MAX_PICKS: u32 = 16;
 const MAX_UNCHANGED_PICKS: u32 = 3;
 
 #[derive(Default)]
-pub(super) struct Picks {
+pub(in crate::acquire::permits) struct Picks {
     count: u32,
     unchanged: u32,
     free: Vec<u16>,
@@ -20,7 +20,7 @@ pub(super) struct Picks {
 
 impl Picks {
     /// Returns true, possibly after a random delay, if another pick may get `weight` permits.
-    pub(super) async fn is_due(
+    pub(in crate::acquire::permits) async fn is_due(
         &mut self,
         call: &AcquireCall<'_>,
         weight: u16,

@@ -147,8 +147,8 @@ impl InFlight {
 /// Takes up to [`MAX_BATCH`] requests from the front of `queue`, sorted into
 /// groups.
 ///
-/// Sorting changes their order, so they must be independent: no two are for one
-/// key, and one that changes what the node serves goes alone. A request that
+/// Sorting changes their order, so they must be independent: no two groups have one
+/// key, and a request that changes what the node serves goes alone. A request that
 /// must wait for batches in flight stays, with all behind it.
 pub(crate) fn gather(
     queue: &mut Queue,
@@ -165,8 +165,9 @@ pub(crate) fn gather(
         let request = &front.request;
         let hash = request.key().map(hash);
         let is_alone = changes_view(request);
-        let fits = hash.is_none_or(|hash| keys.insert(hash)) && (taken == 0 || !is_alone);
-        if !fits || in_flight.must_wait(request, hash) {
+        let is_in_order =
+            hash.is_none_or(|hash| keys.insert(hash)) || batch.has_same_permits(request);
+        if !is_in_order || is_alone && taken > 0 || in_flight.must_wait(request, hash) {
             break;
         }
         let kind = GroupKind::from_request(request, capabilities, served);
@@ -193,6 +194,17 @@ pub(crate) fn gather(
 }
 
 impl Batch {
+    /// Returns true if `request` would join the group of an earlier request for the same permits. Their
+    /// script runs them in order.
+    fn has_same_permits(&self, request: &Request) -> bool {
+        let Request::AcquireAny(next) = request else {
+            return false;
+        };
+        self.groups.iter().flat_map(|group| &group.requests).any(|pending| {
+            matches!(&pending.request, Request::AcquireAny(it) if it.key == next.key && it.view == next.view)
+        })
+    }
+
     /// Returns false if the batch consists of plain releases.
     pub(crate) fn relies_on_identity(&self) -> bool {
         let mut groups = self.groups.iter();

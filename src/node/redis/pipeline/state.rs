@@ -178,14 +178,17 @@ impl Pipeline {
             unsent.reply.send(Err(withdrawn()));
             return pending.reply.send(Ok(Reply::Missing));
         }
-        let deadline = pending.deadline;
+        let (deadline, is_for_permits) = (
+            pending.deadline,
+            matches!(pending.request, Request::AcquireAny(_)),
+        );
         state.queue.push(pending);
         if state.timer.is_none_or(|timer| deadline < timer) {
             self.attention.notify_one();
         }
         let waiting = state.queue.len();
         match state.writer() {
-            Some(writer) if writer.gathers(waiting) => {
+            Some(writer) if writer.gathers(waiting, is_for_permits) => {
                 if !std::mem::replace(&mut writer.is_gathering, true) {
                     self.attention.notify_one();
                 }

@@ -283,8 +283,10 @@ impl Writer {
     }
 
     /// Returns true if a caller should leave `waiting` requests to the node's task.
-    pub(crate) fn gathers(&self, waiting: usize) -> bool {
-        self.usual_size >= MIN_GATHERED_BATCH && waiting < MAX_BATCH
+    pub(crate) fn gathers(&self, waiting: usize, is_for_permits: bool) -> bool {
+        // Each batch with such a request makes the server read the whole semaphore.
+        let is_costly = is_for_permits && self.in_flight.batches() > 0;
+        (is_costly || self.usual_size >= MIN_GATHERED_BATCH) && waiting < MAX_BATCH
     }
 
     /// Starts the heartbeat if the connection is busy, and returns true if it did. A single caller

@@ -138,8 +138,9 @@ impl Hints {
         true
     }
 
-    /// Records that a read found `key` held, with the value `stored`.
-    pub(crate) fn held(&mut self, key: &Key, stored: &[u8], now: Instant) {
+    /// Records that a read found `key` held, with the value `stored`. Returns false if the read
+    /// was futile.
+    pub(crate) fn held(&mut self, key: &Key, stored: &[u8], now: Instant) -> bool {
         let value = self.hasher.hash_one(stored);
         let before = self
             .last_reads
@@ -152,6 +153,7 @@ impl Hints {
             is_due: false,
         };
         self.last_reads.insert(key.clone(), last_read);
+        last_read.futile_reads == 0
     }
 
     /// Records that a read found `key` free.

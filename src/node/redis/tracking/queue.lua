@@ -15,7 +15,11 @@ local function weight(id) return tonumber(id:sub(21, 23), 16) or 1 end
 -- waiters.
 local function admitted()
   local names, free, first = {}, 0, {}
-  for n = 1, tonumber(waiter:sub(24, 26), 16) do names[n] = ARGV[#ARGV] .. n - 1 end
+  -- Appending a digit is several times faster than formatting a number.
+  local digits = { [0] = '0', '1', '2', '3', '4', '5', '6', '7', '8', '9' }
+  for n = 0, tonumber(waiter:sub(24, 26), 16) - 1 do
+    names[n + 1] = (n < 10 and ARGV[#ARGV] or names[(n - n % 10) / 10 + 1]) .. digits[n % 10]
+  end
   for _, holder in ipairs(redis.call('MGET', unpack(names))) do
     if not holder then free = free + 1 end
   end

@@ -289,9 +289,15 @@ impl<'a> TrackingConnection<'a> {
                 watchlist.notify(&key, event);
             }
             // The key is now tracked, so the server pushes an invalidation when it changes.
-            (TrackingCommand::Watch(key, _), Some(Value::Bulk(stored))) => {
+            (TrackingCommand::Watch(key, is_again), Some(Value::Bulk(stored))) => {
                 let mut state = state.lock();
-                state.hints.held(&key, stored, clock::now());
+                let is_new_holder = state.hints.held(&key, stored, clock::now());
+                // U10: the permit was released, and taken again before this read.
+                if is_again && is_new_holder && key.as_permit().is_some() {
+                    drop(state);
+                    watchlist.notify(&key, WatchEvent::Changed);
+                    return Ok(());
+                }
                 // U4: a stalled head recalls nothing, and an idle lease would hide the stall.
                 if state.queues.is_behind(&key)
                     && let Some(owner) = Holder::from_stored(stored).recall_id()

@@ -187,12 +187,12 @@ impl Tracker {
             return None;
         }
         let (watch, is_first) = self.watchlist.add(key)?;
-        if is_first {
-            state
-                .unsent
-                .push(TrackingCommand::Watch(key.clone(), false));
-        }
-        if wants_it && state.write_waiter_hint(key) || is_first {
+        // U10: after a second read of the same holder, each invalidation is checked before it is
+        // reported (see `hints`). So a renewal is not taken for a release.
+        let reads = usize::from(is_first) + usize::from(!wants_it && key.as_permit().is_some());
+        let read = TrackingCommand::Watch(key.clone(), false);
+        state.unsent.extend(std::iter::repeat_n(read, reads));
+        if wants_it && state.write_waiter_hint(key) || reads > 0 {
             drop(state);
             self.changed.notify_one();
         }

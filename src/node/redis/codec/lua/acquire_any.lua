@@ -9,32 +9,72 @@
 local serving = redis.call('GET', KEYS[1]) or ''
 if serving ~= ARGV[1] then return { ARGV[#ARGV], serving } end
 
-local function taken(names, chosen, held, token, ttl)
+local digits = { [0] = '0', '1', '2', '3', '4', '5', '6', '7', '8', '9' }
+
+-- Reads a semaphore, once for all its requests.
+local function read(prefix, limit)
+  local names, free, holders = {}, 0, {}
+  -- Appending a digit is several times faster than formatting a number.
+  for n = 0, limit - 1 do
+    names[n + 1] = (n < 10 and prefix or names[(n - n % 10) / 10 + 1]) .. digits[n % 10]
+  end
+  local held = redis.call('MGET', unpack(names))
+  for at = 1, limit do
+    if held[at] then holders[held[at]] = true else free = free + 1 end
+  end
+  return { names = names, held = held, free = free, holders = holders, ttls = {} }
+end
+
+-- Adds the permits whose value is `wanted` to `chosen`, up to `weight`.
+local function choose(chosen, held, wanted, first, tries, weight)
+  local limit = #held
+  for n = first, first + math.min(tries, limit) - 1 do
+    if #chosen == weight then return end
+    if held[n % limit + 1] == wanted then chosen[#chosen + 1] = n % limit + 1 end
+  end
+end
+
+local function take(semaphore, chosen, token, ttl)
+  local names, held = semaphore.names, semaphore.held
   table.sort(chosen)
   for _, at in ipairs(chosen) do
     if not held[at] then
       redis.call('SET', names[at], token, 'PX', ttl)
+      held[at], semaphore.free = token, semaphore.free - 1
     elseif redis.call('PTTL', names[at]) < tonumber(ttl) then
       redis.call('PEXPIRE', names[at], ttl)
     end
+    semaphore.ttls[at] = nil
   end
+  semaphore.holders[token], semaphore.summary = true, nil
 end
 
-local function in_use(names, held, token, first)
-  local limit, state, holder, left = #names, {}, '', -1
-  for at = 1, limit do state[at] = held[at] and 0 or 1 end
-  for n = first, first + limit - 1 do
-    local at = n % limit + 1
+-- Returns the free permits, and the remaining ttl of the first one of another token to end.
+local function summarize(semaphore, token)
+  local held, ttls, state, left = semaphore.held, semaphore.ttls, {}, -1
+  for at = 1, #held do
+    state[at] = held[at] and '0' or '1'
     if held[at] and held[at] ~= token then
-      if holder == '' then holder = held[at] end
-      local ends = redis.call('PTTL', names[at])
-      if ends >= 0 and (left < 0 or ends < left) then left = ends end
+      ttls[at] = ttls[at] or redis.call('PTTL', semaphore.names[at])
+      if ttls[at] >= 0 and (left < 0 or ttls[at] < left) then left = ttls[at] end
     end
   end
-  return { table.concat(state), left, holder }
+  return { table.concat(state), left }
 end
 
-local replies = {}
+local function refusal(semaphore, token, first)
+  -- All tokens that hold nothing get the same summary.
+  semaphore.summary = semaphore.summary or summarize(semaphore)
+  local summary = semaphore.holders[token] and summarize(semaphore, token) or semaphore.summary
+  local held = semaphore.held
+  for n = first, first + #held - 1 do
+    local holder = held[n % #held + 1]
+    if holder and holder ~= token then return { summary[1], summary[2], holder } end
+  end
+  return { summary[1], summary[2], '' }
+end
+
+local replies, semaphores = {}, {}
 for i = 3, #KEYS do
   local at = (i - 3) * 8 + 2
   local token, ttl, slot, floor = ARGV[at], ARGV[at + 1], ARGV[at + 2], tonumber(ARGV[at + 3])
@@ -44,23 +84,18 @@ for i = 3, #KEYS do
   -- Not tostring: it would write large counts with an exponent.
   redis.call('HSET', KEYS[2], slot, string.format('%.0f', count))
 
-  local names = {}
-  for n = 1, limit do names[n] = KEYS[i] .. n - 1 end
-  local held = redis.call('MGET', unpack(names))
+  local semaphore = semaphores[KEYS[i]]
+  if not semaphore or #semaphore.held ~= limit then semaphore = read(KEYS[i], limit) end
+  semaphores[KEYS[i]] = semaphore
   -- What the token has already goes first: a request that arrives twice takes no more.
   local chosen = {}
-  for _, wanted in ipairs({ token, false }) do
-    for n = first, first + tries - 1 do
-      if #chosen < weight and n < first + limit and held[n % limit + 1] == wanted then
-        chosen[#chosen + 1] = n % limit + 1
-      end
-    end
-  end
+  if semaphore.holders[token] then choose(chosen, semaphore.held, token, first, tries, weight) end
+  if #chosen + semaphore.free >= weight then choose(chosen, semaphore.held, false, first, tries, weight) end
 
   if #chosen < weight then
-    replies[#replies + 1] = in_use(names, held, token, first)
+    replies[#replies + 1] = refusal(semaphore, token, first)
   else
-    taken(names, chosen, held, token, ttl)
+    take(semaphore, chosen, token, ttl)
     local reply = { count }
     for _, number in ipairs(chosen) do reply[#reply + 1] = number - 1 end
     replies[#replies + 1] = reply
