@@ -7,6 +7,7 @@ pub(crate) mod exit;
 pub(crate) mod fork;
 pub(crate) mod identity_hasher;
 pub(crate) mod lifecycle;
+pub(crate) mod output;
 pub(crate) mod random;
 pub(crate) mod shrink;
 pub(crate) mod stripes;

@@ -1,5 +1,6 @@
 //! A router's telemetry: `tracing` events, metrics and statistics.
 
+mod emit;
 pub(crate) mod events;
 #[cfg(feature = "metrics")]
 pub(crate) mod handles;

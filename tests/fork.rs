@@ -466,7 +466,7 @@ fn routers_share_threads_and_leave_none(stage: &Stage) {
     };
     let routers: Vec<_> = (0..40).map(both_kinds).collect();
     wait_until(TEST_TIMEOUT, "the threads are shared", || {
-        count()[0] <= before[0] + 2 * 16
+        count()[0] <= before[0] + 16
     });
     drop(routers);
     wait_until(TEST_TIMEOUT, "threads, sockets and tasks are gone", || {

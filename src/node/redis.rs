@@ -141,7 +141,7 @@ impl RedisNode {
             &node.name,
             address,
             options,
-            executor.for_node(),
+            executor.for_node(config.nodes.len()),
         ))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! By default they run on ringlock's [threads](super::thread), so renewals, reconnects and view
 //! changes do not depend on the application's runtime. All routers share those threads, so nothing
-//! may block there: name lookups and the application's callbacks get threads of their own.
+//! may block there: name lookups, the log and the application's callbacks get other threads.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Executor {
 
     /// Returns the executor of a blocking router.
     pub(crate) fn on_one_thread() -> Result<Self, Error> {
-        Self::new(Thread::for_blocking_router().map(Host::Thread))
+        Self::new(Thread::shared().map(Host::Thread))
     }
 
     /// Returns an executor for tasks that may block.
@@ -80,10 +80,11 @@ impl Executor {
         }
     }
 
-    /// Returns the executor for the connections of one node.
+    /// Returns the executor for the connections of one of `nodes` nodes.
     #[cfg(feature = "redis")]
-    pub(crate) fn for_node(&self) -> Self {
+    pub(crate) fn for_node(&self, nodes: usize) -> Self {
         let host = match &self.host {
+            Host::Pool(_) if nodes == 1 => None,
             Host::Pool(_) | Host::Test(..) => Thread::shared().map(Host::Pool).ok(),
             Host::Thread(_) | Host::Application(_) => None,
         };

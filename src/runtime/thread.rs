@@ -12,31 +12,12 @@ use tokio::sync::oneshot;
 
 use crate::clock::timer;
 use crate::runtime::fork::{PerProcess, ProcessOrigin};
+use crate::runtime::output;
 
-/// The most threads of a pool, however large the machine is.
+/// There is one shared thread for each CPU, up to this number.
 const MAX_THREADS: usize = 16;
 
-/// Callers do more than half of a lock's work on their own threads, so more threads would not help.
-const CPUS_PER_THREAD: usize = 2;
-
-static POOLS: PerProcess<Pools> = PerProcess::new();
-
-struct Pools {
-    for_tasks: Mutex<Pool>,
-    /// Larger, because a blocking router runs its calls there too.
-    for_blocking_routers: Mutex<Pool>,
-}
-
-impl Default for Pools {
-    fn default() -> Self {
-        timer::FIND_THREAD.get_or_init(|| || Some(POOLS.get().for_tasks.lock().running()?));
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        Self {
-            for_tasks: Pool::for_cpus(cpus).into(),
-            for_blocking_routers: Pool::for_cpus(usize::MAX).into(),
-        }
-    }
-}
+static POOL: PerProcess<Mutex<Pool>> = PerProcess::new();
 
 /// A handle to a thread, which ends when the handle is dropped.
 #[derive(Debug)]
@@ -49,15 +30,7 @@ pub(super) struct Thread {
 impl Thread {
     /// Returns the shared thread with the fewest users.
     pub(super) fn shared() -> io::Result<Arc<Self>> {
-        POOLS.get().for_tasks.lock().least_used(Self::start)
-    }
-
-    pub(super) fn for_blocking_router() -> io::Result<Arc<Self>> {
-        POOLS
-            .get()
-            .for_blocking_routers
-            .lock()
-            .least_used(Self::start)
+        POOL.get().lock().least_used(Self::start)
     }
 
     /// Starts a thread that is not shared.
@@ -67,6 +40,7 @@ impl Thread {
         // The thread builds the runtime, because an async caller could not drop it after an error.
         let run = move || match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
+                output::protect_this_thread();
                 let _ = report.send(Ok(runtime.handle().clone()));
                 let _ = runtime.block_on(stopped);
             }
@@ -101,9 +75,16 @@ impl Drop for Thread {
 /// One slot for each thread that may run.
 struct Pool(Vec<Weak<Thread>>);
 
+impl Default for Pool {
+    fn default() -> Self {
+        timer::FIND_THREAD.get_or_init(|| || Some(POOL.get().lock().running()?));
+        Self::for_cpus(std::thread::available_parallelism().map_or(1, usize::from))
+    }
+}
+
 impl Pool {
     fn for_cpus(cpus: usize) -> Self {
-        let threads = (cpus / CPUS_PER_THREAD).clamp(1, MAX_THREADS);
+        let threads = cpus.clamp(1, MAX_THREADS);
         Self((0..threads).map(|_| Weak::new()).collect())
     }
 
@@ -133,7 +114,7 @@ mod tests {
 
     #[test]
     fn users_are_spread_evenly_over_a_bounded_number_of_threads() {
-        for (cpus, threads) in [(1, 1), (2, 1), (8, 4), (256, MAX_THREADS)] {
+        for (cpus, threads) in [(1, 1), (2, 2), (8, 8), (256, MAX_THREADS)] {
             let mut pool = Pool::for_cpus(cpus);
             let users: Vec<_> = (0..64)
                 .map(|_| pool.least_used(Thread::start).unwrap())

@@ -5,7 +5,7 @@
 use std::fmt::{self, Write};
 use std::time::Duration;
 
-use tracing::{Instrument, Level, Span, debug, enabled, error, field, info, warn};
+use tracing::{Instrument, Level, Span, enabled, field};
 
 #[cfg(feature = "redis")]
 use crate::config::url_settings::resembles_setting;
@@ -14,6 +14,7 @@ use crate::proto::lease::{Fence, Key};
 #[cfg(feature = "redis")]
 use crate::proto::node::message::NodeError;
 use crate::proto::node::message::ViewId;
+use crate::telemetry::emit::emit;
 use crate::telemetry::metrics::Outcome;
 use crate::telemetry::notice;
 
@@ -24,83 +25,83 @@ const VIEW: &str = "ringlock::view";
 
 /// An attempt failed; its call may continue.
 pub(crate) fn refused(key: &Key, error: &Error) {
-    debug!(target: ACQUIRE, event = "refused", %key, error = %Plain(error), "an attempt failed");
+    emit!(DEBUG, ACQUIRE, event = "refused", %key, error = %Plain(error), "an attempt failed");
 }
 
 /// A lease begins.
 pub(crate) fn granted(key: &Key, fence: Fence, ttl: Duration) {
-    debug!(target: LEASE, event = "granted", %key, fence = fence.get(), ttl_ms = ttl.as_millis() as u64, "granted");
+    emit!(DEBUG, LEASE, event = "granted", %key, fence = fence.get(), ttl_ms = ttl.as_millis() as u64, "granted");
 }
 
 /// An extend failed; the lease keeps its previous end.
 pub(crate) fn extend_failed(key: &Key, refused: usize) {
-    debug!(target: LEASE, event = "extend_failed", %key, refused, "an extend failed");
+    emit!(DEBUG, LEASE, event = "extend_failed", %key, refused, "an extend failed");
 }
 
 /// A lease ended while it was held.
 pub(crate) fn lease_lost(key: &Key, fence: Option<Fence>, reason: Loss) {
-    warn!(target: LEASE, event = "lost", %key, fence = fence.map(Fence::get), %reason, "a lease was lost");
+    emit!(WARN, LEASE, event = "lost", %key, fence = fence.map(Fence::get), %reason, "a lease was lost");
 }
 
 /// The holder releases a lease.
 pub(crate) fn released(key: &Key, fence: Fence) {
-    debug!(target: LEASE, event = "released", %key, fence = fence.get(), "released");
+    emit!(DEBUG, LEASE, event = "released", %key, fence = fence.get(), "released");
 }
 
 /// The holder hands a lease over, for another process to adopt.
 pub(crate) fn handed_over(key: &Key, fence: Fence) {
-    debug!(target: LEASE, event = "handed_over", %key, fence = fence.get(), "handed over");
+    emit!(DEBUG, LEASE, event = "handed_over", %key, fence = fence.get(), "handed over");
 }
 
 /// The nodes no longer had a lease that should have lasted.
 pub(crate) fn released_too_late(key: &Key, fence: Fence) {
-    warn!(target: LEASE, event = "released_too_late", %key, fence = fence.get(), "the nodes no longer had the lease although it had not expired: was it deleted manually, or was a clock stepped?");
+    emit!(WARN, LEASE, event = "released_too_late", %key, fence = fence.get(), "the nodes no longer had the lease although it had not expired: was it deleted manually, or was a clock stepped?");
 }
 
 /// Too few nodes answered a release: it is repeated in the background.
 pub(crate) fn release_unanswered(key: &Key, fence: Fence, causes: &dyn fmt::Display) {
-    debug!(target: LEASE, event = "release_unanswered", %key, fence = fence.get(), causes = %Plain(causes), "a release got no reply: retrying");
+    emit!(DEBUG, LEASE, event = "release_unanswered", %key, fence = fence.get(), causes = %Plain(causes), "a release got no reply: retrying");
 }
 
 /// A release did not get through; the entry's ttl frees the key.
 pub(crate) fn release_given_up(key: &Key) {
-    debug!(target: LEASE, event = "release_given_up", %key, "a release was never acknowledged: the key becomes free when the ttl expires");
+    emit!(DEBUG, LEASE, event = "release_given_up", %key, "a release was never acknowledged: the key becomes free when the ttl expires");
 }
 
 /// A server was reached and may hold locks.
 #[cfg(feature = "redis")]
 pub(crate) fn connected(node: &str, address: &dyn fmt::Display) {
-    info!(target: NODE, event = "connected", node = %Plain(node), address = %Plain(address), "connected");
+    emit!(INFO, NODE, event = "connected", node = %Plain(node), address = %Plain(address), "connected");
 }
 
 /// A connection broke.
 #[cfg(feature = "redis")]
 pub(crate) fn connection_lost(node: &str, address: &dyn fmt::Display, error: &NodeError) {
-    warn!(target: NODE, event = "lost", node = %Plain(node), address = %Plain(address), error = %Plain(error), "connection lost");
+    emit!(WARN, NODE, event = "lost", node = %Plain(node), address = %Plain(address), error = %Plain(error), "connection lost");
 }
 
 /// A server cannot be reached; reported once in a row.
 #[cfg(feature = "redis")]
 pub(crate) fn unreachable(node: &str, address: &dyn fmt::Display, error: &NodeError) {
-    warn!(target: NODE, event = "unreachable", node = %Plain(node), address = %Plain(address), error = %Plain(error), "cannot connect");
+    emit!(WARN, NODE, event = "unreachable", node = %Plain(node), address = %Plain(address), error = %Plain(error), "cannot connect");
 }
 
 /// A server refuses the user, or must not hold locks; reported once in a row.
 #[cfg(feature = "redis")]
 pub(crate) fn unsuitable(node: &str, address: &dyn fmt::Display, error: &NodeError) {
-    warn!(target: NODE, event = "unsuitable", node = %Plain(node), address = %Plain(address), error = %Plain(error), "the server cannot be used");
+    emit!(WARN, NODE, event = "unsuitable", node = %Plain(node), address = %Plain(address), error = %Plain(error), "the server cannot be used");
 }
 
 /// The same failure again.
 #[cfg(feature = "redis")]
 pub(crate) fn still_out(node: &str, address: &dyn fmt::Display, error: &NodeError) {
-    debug!(target: NODE, event = "still_out", node = %Plain(node), address = %Plain(address), error = %Plain(error), "cannot connect yet");
+    emit!(DEBUG, NODE, event = "still_out", node = %Plain(node), address = %Plain(address), error = %Plain(error), "cannot connect yet");
 }
 
 /// A node's url has fields for other clients.
 #[cfg(feature = "redis")]
 pub(crate) fn fields_ignored(address: &dyn fmt::Display, fields: &[&str]) {
-    warn!(target: NODE, event = "fields_ignored", address = %Plain(address), fields = fields.join(", "), "the node's url has parameters that ringlock ignores");
+    emit!(WARN, NODE, event = "fields_ignored", address = %Plain(address), fields = fields.join(", "), "the node's url has parameters that ringlock ignores");
     for name in fields.iter().filter(|it| resembles_setting(it)) {
         notice::print_without_subscriber(&Plain(format_args!(
             "warning: the parameter {name} of {address} is ignored: check its spelling, or set it under [router] or in the builder"
@@ -111,58 +112,58 @@ pub(crate) fn fields_ignored(address: &dyn fmt::Display, fields: &[&str]) {
 /// An operator's assertion cannot be true.
 #[cfg(feature = "redis")]
 pub(crate) fn not_durable(address: &dyn fmt::Display, reason: &str) {
-    warn!(target: NODE, event = "not_durable", address = %Plain(address), reason, "the server is not durable: its data is treated as lost");
+    emit!(WARN, NODE, event = "not_durable", address = %Plain(address), reason, "the server is not durable: its data is treated as lost");
 }
 
 /// A server's wall clock was stepped forward.
 #[cfg(feature = "redis")]
 pub(crate) fn clock_stepped(address: &dyn fmt::Display, step: Duration, bench: Duration) {
-    warn!(target: NODE, event = "clock_stepped", address = %Plain(address), ?step, ?bench, "the server's wall clock was stepped forward: it receives no lock requests for a while");
+    emit!(WARN, NODE, event = "clock_stepped", address = %Plain(address), ?step, ?bench, "the server's wall clock was stepped forward: it receives no lock requests for a while");
 }
 
 /// A server's wall clock was stepped back: locks on it last longer.
 #[cfg(feature = "redis")]
 pub(crate) fn clock_stepped_back(address: &dyn fmt::Display, step: Duration) {
-    warn!(target: NODE, event = "clock_stepped_back", address = %Plain(address), ?step, "the server's wall clock was stepped back: its locks last longer");
+    emit!(WARN, NODE, event = "clock_stepped_back", address = %Plain(address), ?step, "the server's wall clock was stepped back: its locks last longer");
 }
 
 /// The server sends no invalidations to waiters; reported once.
 #[cfg(feature = "redis")]
 pub(crate) fn untracked(address: &dyn fmt::Display, error: &NodeError) {
-    warn!(target: NODE, event = "untracked", address = %Plain(address), error = %Plain(error), "no client tracking: waiting callers poll");
+    emit!(WARN, NODE, event = "untracked", address = %Plain(address), error = %Plain(error), "no client tracking: waiting callers poll");
 }
 
 /// The server tells nobody of keys that others recall; reported once.
 #[cfg(feature = "redis")]
 pub(crate) fn not_recallable(address: &dyn fmt::Display, error: &NodeError) {
-    warn!(target: NODE, event = "not_recallable", address = %Plain(address), error = %Plain(error), "cannot subscribe to recalls: leases are not retained");
+    emit!(WARN, NODE, event = "not_recallable", address = %Plain(address), error = %Plain(error), "cannot subscribe to recalls: leases are not retained");
 }
 
 /// The server denies a command of the wait queues. Reported once.
 #[cfg(feature = "redis")]
 pub(crate) fn wait_queue_denied(address: &dyn fmt::Display, error: &NodeError) {
-    warn!(target: NODE, event = "wait_queue_denied", address = %Plain(address), error = %Plain(error), "cannot use wait queues: waiting processes are served in no particular order");
+    emit!(WARN, NODE, event = "wait_queue_denied", address = %Plain(address), error = %Plain(error), "cannot use wait queues: waiting processes are served in no particular order");
 }
 
 /// The connection that carries invalidations to waiters broke.
 #[cfg(feature = "redis")]
 pub(crate) fn tracking_lost(address: &dyn fmt::Display, error: &NodeError) {
-    debug!(target: NODE, event = "tracking_lost", address = %Plain(address), error = %Plain(error), "client tracking is interrupted");
+    emit!(DEBUG, NODE, event = "tracking_lost", address = %Plain(address), error = %Plain(error), "client tracking is interrupted");
 }
 
 /// The router gives a node the view.
 pub(crate) fn behind(node: &str, view: ViewId) {
-    debug!(target: NODE, event = "behind", node = %Plain(node), %view, "sending the current view to a node that is behind");
+    emit!(DEBUG, NODE, event = "behind", node = %Plain(node), %view, "sending the current view to a node that is behind");
 }
 
 /// A node lost its data and is excluded.
 pub(crate) fn quarantined(node: &str) {
-    warn!(target: NODE, event = "quarantined", node = %Plain(node), "the node lost its data: it is quarantined until every lock that was on it has expired");
+    emit!(WARN, NODE, event = "quarantined", node = %Plain(node), "the node lost its data: it is quarantined until every lock that was on it has expired");
 }
 
 /// A node is back that was sealed before its server restarted.
 pub(crate) fn whole(node: &str) {
-    info!(target: NODE, event = "whole", node = %Plain(node), "the node was sealed and is back: it is readmitted with its locks");
+    emit!(INFO, NODE, event = "whole", node = %Plain(node), "the node was sealed and is back: it is readmitted with its locks");
 }
 
 /// A node is sealed. This router cancels the seal after `wait`, if it is still running then.
@@ -201,12 +202,12 @@ pub(crate) fn kept_out(node: &str, wait: Duration) {
 
 /// A view excludes nodes whose servers lost their data or were replaced.
 pub(crate) fn excluded(view: ViewId) {
-    info!(target: NODE, event = "excluded", %view, "nodes that lost their data are excluded: their previous servers can no longer grant locks");
+    emit!(INFO, NODE, event = "excluded", %view, "nodes that lost their data are excluded: their previous servers can no longer grant locks");
 }
 
 /// The configured address of a node leads to a server that is not that node.
 pub(crate) fn outdated_address(node: &str, configured: &str, listed: &str) {
-    warn!(target: NODE, event = "outdated_address", node = %Plain(node), configured = %Plain(configured), listed = %Plain(listed), "the server at the configured address is not this node: using the address in the view");
+    emit!(WARN, NODE, event = "outdated_address", node = %Plain(node), configured = %Plain(configured), listed = %Plain(listed), "the server at the configured address is not this node: using the address in the view");
     notice::print_without_subscriber(&Plain(format_args!(
         "the server at {configured} is not node {node}: using {listed}, the address that the cluster has for the node"
     )));
@@ -214,47 +215,60 @@ pub(crate) fn outdated_address(node: &str, configured: &str, listed: &str) {
 
 /// A member's address leads to another primary.
 pub(crate) fn address_moved(node: &str) {
-    warn!(target: NODE, event = "address_moved", node = %Plain(node), "the node's address leads to a new primary: leaving the old one");
+    emit!(WARN, NODE, event = "address_moved", node = %Plain(node), "the node's address leads to a new primary: leaving the old one");
 }
 
 /// Nodes are readmitted.
 pub(crate) fn readmitted(view: ViewId) {
-    info!(target: NODE, event = "readmitted", %view, "nodes that lost their data are readmitted");
+    emit!(INFO, NODE, event = "readmitted", %view, "nodes that lost their data are readmitted");
 }
 
 /// The counts of an epoch were running out.
 pub(crate) fn epoch_renewed(view: ViewId) {
-    info!(target: VIEW, event = "epoch_renewed", %view, "the cluster advanced to a higher epoch, so that fencing tokens keep increasing");
+    emit!(INFO, VIEW, event = "epoch_renewed", %view, "the cluster advanced to a higher epoch, so that fencing tokens keep increasing");
 }
 
 /// Too few nodes can vote.
 pub(crate) fn not_readmitted(voted: usize, needed: usize) {
-    error!(target: NODE, event = "not_readmitted", voted, needed, "too few nodes kept their data to readmit any: see `ringlock force`");
+    emit!(
+        ERROR,
+        NODE,
+        event = "not_readmitted",
+        voted,
+        needed,
+        "too few nodes kept their data to readmit any: see `ringlock force`"
+    );
 }
 
 /// A node serves an invalid view.
 pub(crate) fn unreadable(node: &str, error: &dyn fmt::Display) {
-    warn!(target: NODE, event = "unreadable", node = %Plain(node), error = %Plain(error), "unreadable view");
+    emit!(WARN, NODE, event = "unreadable", node = %Plain(node), error = %Plain(error), "unreadable view");
 }
 
 /// The router uses a new view.
 pub(crate) fn moved(from: ViewId, to: ViewId, is_joint: bool) {
-    info!(target: VIEW, event = "moved", %from, %to, joint = is_joint, "the cluster has a new view");
+    emit!(INFO, VIEW, event = "moved", %from, %to, joint = is_joint, "the cluster has a new view");
 }
 
 /// A bootstrap waits for what `progress` says.
 pub(crate) fn first_start_waits(wait: Duration, progress: &impl fmt::Display) {
-    warn!(target: VIEW, event = "first_start_waits", wait_ms = wait.as_millis() as u64, "{progress}");
+    emit!(
+        WARN,
+        VIEW,
+        event = "first_start_waits",
+        wait_ms = wait.as_millis() as u64,
+        "{progress}"
+    );
 }
 
 /// A connect has waited for nodes for some time.
 pub(crate) fn nodes_awaited(causes: &impl fmt::Display) {
-    warn!(target: VIEW, event = "nodes_awaited", causes = %Plain(causes), "waiting for nodes that do not answer");
+    emit!(WARN, VIEW, event = "nodes_awaited", causes = %Plain(causes), "waiting for nodes that do not answer");
 }
 
 /// A connect in the background has failed, and will be repeated.
 pub(crate) fn connect_failed(error: &Error) {
-    warn!(target: VIEW, event = "connect_failed", error = %Plain(error), "cannot connect to the cluster: retrying");
+    emit!(WARN, VIEW, event = "connect_failed", error = %Plain(error), "cannot connect to the cluster: retrying");
     notice::print_without_subscriber(&format_args!(
         "cannot connect, and will retry: {}",
         Plain(error)
@@ -263,32 +277,32 @@ pub(crate) fn connect_failed(error: &Error) {
 
 /// A new cluster has its first view.
 pub(crate) fn first_start(view: ViewId, adopted: usize, nodes: usize) {
-    info!(target: VIEW, event = "first_start", %view, adopted, nodes, "bootstrapped");
+    emit!(INFO, VIEW, event = "first_start", %view, adopted, nodes, "bootstrapped");
 }
 
 /// A bootstrap took the time-based epoch from the slowest clock.
 pub(crate) fn clocks_disagree(view: ViewId, offsets: &str) {
     const RISK: &str = "the bootstrap used the slowest clock, so fencing tokens may have decreased if the servers lost their latest state: correct the clocks, and see `ringlock raise-fences --help`";
-    warn!(target: VIEW, event = "clocks_disagree", %view, offsets = %Plain(offsets), "the clocks disagree; {RISK}");
+    emit!(WARN, VIEW, event = "clocks_disagree", %view, offsets = %Plain(offsets), "the clocks disagree; {RISK}");
     notice::print_without_subscriber(&Plain(format_args!("warning: {offsets}; {RISK}")));
 }
 
 /// A cluster that lost everything has no view yet.
 pub(crate) fn first_start_failed(error: &Error) {
-    error!(target: VIEW, event = "first_start_failed", error = %Plain(error), "bootstrap failed");
+    emit!(ERROR, VIEW, event = "first_start_failed", error = %Plain(error), "bootstrap failed");
 }
 
 const LOST: &str = "a restart or failover may have lost locks: the cluster will be bootstrapped once all earlier locks have expired";
 
 /// Half or more of the nodes lost their data, and all answer.
 pub(crate) fn majority_lost(view: ViewId) {
-    error!(target: VIEW, event = "majority_lost", %view, "{LOST}");
+    emit!(ERROR, VIEW, event = "majority_lost", %view, "{LOST}");
     notice::print_without_subscriber(&LOST);
 }
 
 /// A change brought a node that refuses this router's user.
 pub(crate) fn locked_out(view: ViewId, cause: &NodeCause) {
-    error!(target: VIEW, event = "locked_out", %view, node = %Plain(&cause.node), error = %Plain(&cause.cause), "this router cannot log in to a new node, and has rolled back the change");
+    emit!(ERROR, VIEW, event = "locked_out", %view, node = %Plain(&cause.node), error = %Plain(&cause.cause), "this router cannot log in to a new node, and has rolled back the change");
     let node = &cause.node;
     notice::print_without_subscriber(&Plain(format_args!(
         "adding node {node} was rolled back, because this process cannot log in to it: {cause}"
@@ -297,7 +311,7 @@ pub(crate) fn locked_out(view: ViewId, cause: &NodeCause) {
 
 /// The configuration differs from the served topology.
 pub(crate) fn mismatch(view: ViewId, differences: &str) {
-    warn!(target: VIEW, event = "mismatch", %view, differences = %Plain(differences), "the cluster's topology differs from the configuration: using the cluster's");
+    emit!(WARN, VIEW, event = "mismatch", %view, differences = %Plain(differences), "the cluster's topology differs from the configuration: using the cluster's");
     notice::print_without_subscriber(&Plain(format_args!(
         "the cluster's topology differs from the configuration and overrides it (except for a key prefix): {differences}"
     )));
@@ -305,27 +319,27 @@ pub(crate) fn mismatch(view: ViewId, differences: &str) {
 
 /// A setting in a URL has no effect, or should be removed.
 pub(crate) fn url_setting_problem(view: ViewId, problem: &str, remedy: &str) {
-    warn!(target: VIEW, event = "url_setting_problem", %view, "{problem}: {remedy}");
+    emit!(WARN, VIEW, event = "url_setting_problem", %view, "{problem}: {remedy}");
     notice::print_without_subscriber(&format_args!("warning: {problem}: {remedy}"));
 }
 
 /// The key prefix is empty, but the layout does not exclude other lock clients.
 pub(crate) fn keys_not_shared(view: ViewId, problem: &str, remedy: &str) {
-    warn!(target: VIEW, event = "keys_not_shared", %view, "{problem}: {remedy}");
+    emit!(WARN, VIEW, event = "keys_not_shared", %view, "{problem}: {remedy}");
     notice::print_without_subscriber(&format_args!("warning: {problem}: {remedy}"));
 }
 
 /// A bootstrap has used the configured topology instead of the stored one.
 pub(crate) fn stored_view_overridden(view: ViewId, differences: &str) {
     const TEXT: &str = "the cluster was bootstrapped with this configuration instead of its stored settings (restart the routers if every address has changed); if the configuration is outdated, update it and apply the lost changes again";
-    warn!(target: VIEW, event = "stored_view_overridden", %view, differences = %Plain(differences), "{TEXT}");
+    emit!(WARN, VIEW, event = "stored_view_overridden", %view, differences = %Plain(differences), "{TEXT}");
     notice::print_without_subscriber(&Plain(format_args!("warning: {TEXT}: {differences}")));
 }
 
 /// A process that may create a cluster names only some of the cluster's nodes.
 pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
     const RISK: &str = "if the listed servers restart empty, this process creates a second cluster on them and a key can have two holders: list all nodes, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
-    warn!(target: VIEW, event = "partial_node_list", %view, unlisted = %Plain(unlisted), "some nodes of the cluster are not listed; {RISK}");
+    emit!(WARN, VIEW, event = "partial_node_list", %view, unlisted = %Plain(unlisted), "some nodes of the cluster are not listed; {RISK}");
     notice::print_without_subscriber(&Plain(format_args!(
         "warning: the node list omits {unlisted}; {RISK}"
     )));
@@ -334,7 +348,7 @@ pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
 /// A process that connects by URLs, and may create a cluster, would wait too briefly for that.
 pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
     const RISK: &str = "if the servers restart empty, this process does not wait long enough and a key can have two holders: configure the cluster's max_ttl, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
-    warn!(target: VIEW, event = "short_max_ttl", %view, ?served, ?own, "the cluster has a longer max_ttl than this process; {RISK}");
+    emit!(WARN, VIEW, event = "short_max_ttl", %view, ?served, ?own, "the cluster has a longer max_ttl than this process; {RISK}");
     notice::print_without_subscriber(&format_args!(
         "warning: the cluster's max_ttl is {served:?} and this process's is {own:?}; {RISK}"
     ));
@@ -344,14 +358,14 @@ pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
 /// cluster waits.
 pub(crate) fn would_continue(view: ViewId) {
     const TEXT: &str = "the cluster has on_data_loss = \"wait\", and that applies; but if its servers lose their data, this process recreates it with \"continue\" at once, and a key can have two holders: remove the setting here, or run `ringlock plan on-data-loss continue`";
-    warn!(target: VIEW, event = "would_continue", %view, "{TEXT}");
+    emit!(WARN, VIEW, event = "would_continue", %view, "{TEXT}");
     notice::print_without_subscriber(&format_args!("warning: {TEXT}"));
 }
 
 /// A process that may create a cluster would create it with another key prefix.
 pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
     const RISK: &str = "if the servers restart empty, this process recreates the cluster with another prefix and a key can have two holders: give it and the cluster the same key_prefix, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
-    warn!(target: VIEW, event = "adopted_key_prefix", %view, served = %Plain(served), "this process uses the cluster's key_prefix without having it configured; {RISK}");
+    emit!(WARN, VIEW, event = "adopted_key_prefix", %view, served = %Plain(served), "this process uses the cluster's key_prefix without having it configured; {RISK}");
     notice::print_without_subscriber(&Plain(format_args!(
         "warning: the cluster's key_prefix \"{served}\" is not configured here; {RISK}"
     )));
@@ -361,7 +375,7 @@ pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
 #[cfg(feature = "redis")]
 pub(crate) fn sentinel_refused(service: &str, reply: &str) {
     const RISK: &str = "an old primary that still runs is not stopped, so a key can have two holders: use a Sentinel URL whose sentinel_user and sentinel_password allow SENTINEL MASTER and SENTINEL REPLICAS";
-    warn!(target: VIEW, event = "sentinel_refused", service = %Plain(service), reply = %Plain(reply), "a sentinel does not list the servers of its service; {RISK}");
+    emit!(WARN, VIEW, event = "sentinel_refused", service = %Plain(service), reply = %Plain(reply), "a sentinel does not list the servers of its service; {RISK}");
     notice::print_without_subscriber(&Plain(format_args!(
         "warning: a sentinel does not list the servers of {service} ({reply}); {RISK}"
     )));
@@ -370,7 +384,7 @@ pub(crate) fn sentinel_refused(service: &str, reply: &str) {
 /// A server that a sentinel lists may be an old primary, and cannot be quarantined.
 pub(crate) fn old_primary_not_stopped(address: &str, error: &impl fmt::Display) {
     const ADVICE: &str = "the wait restarts until it is repaired, demoted or shut down; keep a process waiting until then, or a key can have two holders";
-    warn!(target: VIEW, event = "old_primary_not_stopped", address = %Plain(address), error = %Plain(error), "a possible old primary cannot be stopped; {ADVICE}");
+    emit!(WARN, VIEW, event = "old_primary_not_stopped", address = %Plain(address), error = %Plain(error), "a possible old primary cannot be stopped; {ADVICE}");
     notice::print_without_subscriber(&Plain(format_args!(
         "warning: {address} may be an old primary, and cannot be stopped ({error}); {ADVICE}"
     )));
@@ -379,13 +393,13 @@ pub(crate) fn old_primary_not_stopped(address: &str, error: &impl fmt::Display) 
 /// A bootstrap has no file descriptors left to look for old primaries.
 pub(crate) fn failover_check_failed() {
     const MESSAGE: &str = "cannot look for an old primary: too many open files; the wait restarts until this process can open more connections";
-    warn!(target: VIEW, event = "failover_check_failed", "{MESSAGE}");
+    emit!(WARN, VIEW, event = "failover_check_failed", "{MESSAGE}");
     notice::print_without_subscriber(&format_args!("warning: {MESSAGE}"));
 }
 
 /// The cluster has another key prefix than the one that this router was given.
 pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
-    error!(target: VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");
+    emit!(ERROR, VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");
     notice::print_without_subscriber(&Plain(format_args!(
         "warning: the cluster's key_prefix is \"{served}\" and this process uses \"{own}\": processes with different prefixes do not exclude each other"
     )));
@@ -393,12 +407,12 @@ pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
 
 /// A node belongs to another cluster.
 pub(crate) fn foreign(view: ViewId) {
-    warn!(target: VIEW, event = "foreign", %view, "a node of this cluster belongs to another cluster; if `ringlock force` has created that cluster, restart this process");
+    emit!(WARN, VIEW, event = "foreign", %view, "a node of this cluster belongs to another cluster; if `ringlock force` has created that cluster, restart this process");
 }
 
 /// An operator abandons nodes.
 pub(crate) fn forced(abandoned: &impl fmt::Debug) {
-    warn!(target: VIEW, event = "forced", abandoned = %Plain(format_args!("{abandoned:?}")), "continuing without abandoned nodes");
+    emit!(WARN, VIEW, event = "forced", abandoned = %Plain(format_args!("{abandoned:?}")), "continuing without abandoned nodes");
 }
 
 /// The span of a call for these keys, if it is enabled. The details of a single

@@ -7,6 +7,8 @@ use std::time::Duration;
 use tracing::dispatcher;
 use tracing::subscriber::NoSubscriber;
 
+use crate::runtime::output;
+
 /// Writes `notice` to standard error if there is no `tracing` subscriber. A subscriber receives the
 /// corresponding event instead, and may deliberately filter it out.
 pub(crate) fn print_without_subscriber(notice: &impl fmt::Display) {
@@ -14,7 +16,9 @@ pub(crate) fn print_without_subscriber(notice: &impl fmt::Display) {
         // A single write keeps the line whole in a log that other processes share.
         let line = format!("ringlock: {notice}\n");
         // There is nowhere left to report this failure.
-        let _ = io::stderr().write_all(line.as_bytes());
+        output::write(Box::new(move || {
+            drop(io::stderr().write_all(line.as_bytes()))
+        }));
     }
 }
 

@@ -8,6 +8,7 @@ use ringlock_test_support::{
     ARMS, Arm, BRIEF_TTL, Cluster, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, ms, wait_until,
 };
 use tokio::runtime::{Builder, Handle, Runtime};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 /// Returns both flavors of runtime, each with one worker and one blocking thread.
 fn smallest_runtimes() -> [Runtime; 2] {
@@ -206,4 +207,46 @@ async fn a_blocked_worker_delays_neither_a_deadline_nor_the_news_of_a_loss() {
     );
     assert_eq!(guard.lost().await, Loss::Expired);
     resume.send(()).expect("the worker is still blocked");
+}
+
+/// A log whose writes of warnings block until the test ends.
+struct BlockedLog {
+    entered: mpsc::Sender<()>,
+    resumed: Mutex<mpsc::Receiver<()>>,
+}
+
+impl<S: tracing::Subscriber> Layer<S> for BlockedLog {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        if *event.metadata().level() == tracing::Level::WARN && self.entered.send(()).is_ok() {
+            let _ = self.resumed.lock().recv_timeout(4 * TEST_TIMEOUT);
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "blocks the log of every test in its process"]
+async fn a_blocked_log_stops_no_renewal() {
+    let ((entered, writes), (_resume, resumed)) = (mpsc::channel(), mpsc::channel());
+    ringlock_test_support::share_callsites();
+    let log = BlockedLog {
+        entered,
+        resumed: resumed.into(),
+    };
+    let _default = tracing::subscriber::set_default(tracing_subscriber::registry().with(log));
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let router = cluster.router(1).await;
+    let guard = router
+        .acquire(KEY)
+        .ttl(2 * RENEWED_TTL)
+        .keep_alive()
+        .await
+        .unwrap();
+    let _lost = router
+        .acquire("brief")
+        .keep_alive()
+        .max_hold(BRIEF_TTL)
+        .await
+        .unwrap();
+    writes.recv_timeout(TEST_TIMEOUT).unwrap();
+    block_through_renewals(&guard);
 }
