@@ -394,8 +394,8 @@ mod large_calls {
 
     each_is_caught! { Mutant;
         with_a_large_call_that_is_never_passed: NeverPassed in LARGE_CALL,
-        with_a_large_call_that_never_insists: NeverInsists in LARGE_CALL,
-        with_a_claim_that_never_ends: NeverWithdraws in NESTED_CALLS,
+        with_a_large_call_that_makes_no_claim: NeverClaims in LARGE_CALL,
+        with_a_claim_that_never_ends: EndlessClaim in NESTED_CALLS,
     }
 }
 

@@ -24,7 +24,7 @@ use crate::error::Error;
 use crate::node::WatchEvent;
 use crate::node::wait_queue::{Join, QueueEntry, QueueStatus, SavedEntry, WaitQueues};
 use crate::proto::lease::Key;
-use crate::proto::node::wait_queue::{Position, WaiterProfile};
+use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile};
 use crate::proto::operation::waiting::{CallTimes, WaitPolicy, WaitStep, head_timeout};
 use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
@@ -64,8 +64,8 @@ pub(super) struct PermitCallers {
     pub(super) watched: Arc<[Key]>,
     /// The caller with the earliest deadline.
     pub(super) most_urgent: watch::Receiver<CallTimes>,
-    /// Returns how long this process usually holds these permits.
-    pub(super) usual_hold: Box<dyn Fn() -> Duration + Send + Sync>,
+    /// Returns the arguments of [`WaitPolicy::on_larger_head`] for a head.
+    pub(super) drain: Box<dyn Fn(WaiterId) -> (Instant, Duration) + Send + Sync>,
     /// Orders this router's own waiters if no node can keep the queue.
     pub(super) local_queues: Arc<dyn WaitQueues>,
 }
@@ -126,6 +126,7 @@ impl<'a> Waiter<'a> {
         if let Some(entry) = self.entry.take()
             && let QueueStatus::Behind(position) = entry.status()
             && !self.is_racing
+            && !self.policy.is_behind_larger_call()
         {
             entry.evict(position.head);
         }
@@ -147,6 +148,11 @@ impl<'a> Waiter<'a> {
         self.entry
             .as_ref()
             .is_some_and(|it| matches!(it.status(), QueueStatus::Behind(_)))
+    }
+
+    /// See [`WaitPolicy::may_pass`].
+    pub(super) fn may_pass(&self) -> bool {
+        self.policy.may_pass(clock::now())
     }
 
     pub(super) fn has_place(&self) -> bool {
@@ -211,7 +217,7 @@ impl<'a> Waiter<'a> {
             return pacer.wait(life, view_nodes, keys, conflict, deadline).await;
         }
         self.join(view_nodes, Join::Always);
-        if self.is_ordered {
+        if self.is_ordered && !self.may_pass() {
             pacer.stop_reading_first();
         }
         // The waiter competes until it hears otherwise, so a slow queue delays nobody.
@@ -219,7 +225,7 @@ impl<'a> Waiter<'a> {
             match self.answer(view_nodes, Join::Always).await {
                 // U7: a writer must renew its intent, and a reader at the head may be blocked
                 // by the intent of a writer behind it.
-                QueueStatus::Behind(_) if !conflict.are_readers() => {}
+                QueueStatus::Behind(_) if !conflict.are_readers() && !self.may_pass() => {}
                 QueueStatus::Unused => clock::sleep_until(clock::now() + REJOIN_INTERVAL).await,
                 _ => std::future::pending().await,
             }
@@ -251,6 +257,7 @@ impl<'a> Waiter<'a> {
         let turn = async {
             while let Some(QueueStatus::Behind(position)) =
                 self.answer_in_time(view_nodes, Join::Always).await
+                && !self.may_pass()
                 && self.wait_behind(view_nodes, position).await
             {}
         };
@@ -287,7 +294,6 @@ impl<'a> Waiter<'a> {
             conflict.until_free(view_nodes, watched, reads).await
         };
         let mut free_for_head = pin!(until_free(head, 1, from).fuse());
-        let mut idle_permits = pin!(until_free(own, 1, from).fuse());
         let mut released = pin!(until_free(own, 0, Instant::default()).fuse());
         // Without a watch, a stalled head cannot be recognized.
         let mut is_blind = false;
@@ -314,10 +320,6 @@ impl<'a> Waiter<'a> {
                     if !(is_blind && policy.is_behind_larger_call()) {
                         policy.on_free_for_head(clock::now(), event == Some(WatchEvent::Changed));
                     }
-                }
-                _ = &mut idle_permits, if policy.is_behind_larger_call() => {
-                    let hold = permits.as_ref().map(|it| (it.usual_hold)());
-                    policy.on_idle_permits(clock::now(), hold.unwrap_or_default());
                 }
                 () = clock::sleep_until(until) => {}
                 Some(call) = next_urgent_call(permits) => policy.set_call(call, clock::now()),
@@ -351,6 +353,12 @@ impl<'a> Waiter<'a> {
                 _ => None,
             };
             self.policy.on_position(position);
+            if let (Some(position), Some(callers)) = (position, &self.permits)
+                && self.policy.is_behind_larger_call()
+            {
+                let (since, hold) = (callers.drain)(position.head);
+                self.policy.on_larger_head(since, hold);
+            }
             return status;
         }
         QueueStatus::Unavailable

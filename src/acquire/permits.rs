@@ -3,7 +3,7 @@
 mod call;
 mod dispatcher;
 mod guard;
-mod hold_times;
+mod history;
 mod lane;
 
 use std::fmt;
@@ -292,15 +292,18 @@ impl Call for AcquirePermit {
         guards.iter().for_each(|guard| guard.begin(None));
         Ok(PermitGuard::new(
             guards,
-            self.semaphores.hold_times.start(&call.semaphore),
+            self.semaphores
+                .history
+                .start_hold(&call.semaphore, self.each.leases.defaults.wait),
         ))
     }
 }
 
 impl AcquirePermit {
-    /// Takes free permits directly, unless others wait for them. Otherwise waits in a lane.
+    /// Takes free permits directly, unless others wait for them. Otherwise waits in the lane.
     async fn win(&self, call: &AcquirePermitCall, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
         let (leases, is_one_try) = (&self.each.leases, self.each.retry.is_one_try());
+        let mut misses = 0;
         loop {
             call.limit(&leases.nodes())?;
             let mut refusal = None;
@@ -314,17 +317,16 @@ impl AcquirePermit {
                     Err(error) => refusal = Some(error),
                 }
             }
-            let caller = self.semaphores.join(call, refusal, dispatcher::spawn);
-            let guards = leases.suspended(caller.wait(attempts)).await??;
-            // A caller that was not polled for a whole TTL waits again.
-            if guards
-                .iter()
-                .filter_map(|guard| guard.lease().check_unused())
-                .count()
-                == 0
-                || call.is_out_of_time()
-            {
-                return Ok(guards);
+            let caller = self
+                .semaphores
+                .join(call, refusal, misses, dispatcher::spawn);
+            match leases.suspended(caller.wait(attempts)).await?? {
+                Some(guards) => return Ok(guards),
+                // The call was not polled in its turn.
+                None if call.is_out_of_time() => {
+                    return call.without_deadline().take_free(attempts).await;
+                }
+                None => misses += 1,
             }
         }
     }

@@ -37,6 +37,8 @@ pub enum Join {
     Always,
     /// The waiter has made no attempt yet, and only wants to let others go first.
     IfNotEmpty,
+    /// The waiter replaces one of its own process whose turn it was, and so goes first.
+    AtFront,
 }
 
 /// The wait queues of one node. No method blocks.
@@ -193,8 +195,11 @@ impl Waiters {
         waiter.is_some_and(|waiter| matches!(*waiter.status.borrow(), QueueStatus::Behind(_)))
     }
 
-    pub(crate) fn ticket(&self, id: WaiterId) -> Option<u64> {
-        self.waiters.get(&id)?.ticket
+    pub(crate) fn ticket(&self, id: WaiterId, join: Join) -> Option<u64> {
+        self.waiters
+            .get(&id)?
+            .ticket
+            .or((join == Join::AtFront).then_some(0))
     }
 
     /// Sets a waiter's status. Returns false if the waiter is not registered.

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use ringlock_proto::node::wait_queue::{PermitDemand, WaitQueue, WaiterId, WaiterProfile};
-use ringlock_proto::operation::waiting::{CallTimes, Claim, WaitPolicy, WaitStep};
+use ringlock_proto::node::wait_queue::{PermitDemand, Position, WaiterId, WaiterProfile};
+use ringlock_proto::operation::waiting::{CallTimes, Claim, WaitPolicy};
 use ringlock_proto::time::Instant;
 use stateright::{Checker, Model, Property};
 
@@ -23,31 +23,30 @@ const NOT_BLOCKED: &str = "a small call waits for a few holds at most";
 const NOT_STARVED: &str = "the large call is served within a few holds after the long holder";
 
 #[derive(Clone, Copy, PartialEq)]
-#[allow(
-    clippy::enum_variant_names,
-    reason = "each names the step that is missing"
-)]
 pub(crate) enum Mutant {
     NeverPassed,
-    NeverInsists,
-    NeverWithdraws,
+    NeverClaims,
+    EndlessClaim,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Stream {
     Holding { since: u32 },
-    Waiting { since: u32, policy: WaitPolicy },
+    Waiting { since: u32 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     tick: u32,
-    queue: WaitQueue,
+    /// The id of the large call, which is always the head.
+    head: WaiterId,
+    /// When each stream first saw that id.
+    noticed: [Option<Instant>; STREAMS],
     streams: [Stream; STREAMS],
     long_hold_ended: Option<u32>,
     claim: Claim,
     /// The permits that the large call has seen free, and since when it has watched.
-    seen: ([bool; PERMITS], u32),
+    seen: ([bool; PERMITS], Instant),
     is_served: bool,
 }
 
@@ -66,20 +65,16 @@ pub(crate) const NESTED_CALLS: Scenario = Scenario {
     mutant: None,
 };
 
-fn profile(weight: usize, insists: bool) -> WaiterProfile {
+fn profile(weight: usize, claim: Option<Duration>) -> WaiterProfile {
     let permits = Some(PermitDemand {
         weight: weight as u16,
         limit: PERMITS as u16,
-        insists,
+        claim,
     });
     WaiterProfile {
         permits,
         ..WaiterProfile::default()
     }
-}
-
-fn large_id(claim: Claim) -> WaiterId {
-    profile(PERMITS, claim.insists()).id(0, 0)
 }
 
 impl State {
@@ -104,62 +99,49 @@ impl Scenario {
             if let Stream::Holding { since } = state.streams[stream]
                 && (chosen >> stream & 1 == 1 || state.tick >= since + MAX_HOLD)
             {
-                let mut policy = WaitPolicy::new(profile(1, false), CallTimes::default());
-                policy.start_waiting(state.now(), TICKS * TICK);
-                state.streams[stream] = Stream::Waiting {
-                    since: state.tick,
-                    policy,
-                };
+                state.streams[stream] = Stream::Waiting { since: state.tick };
             }
         }
         state.seen.0 = std::array::from_fn(|permit| state.seen.0[permit] || state.free()[permit]);
     }
 
     fn run_small_call(&self, state: &mut State, stream: usize) {
-        let (id, now) = (profile(1, false).id(stream as u64 + 1, 0), state.now());
-        let Stream::Waiting { policy, .. } = &mut state.streams[stream] else {
+        if !state.free()[stream] {
             return;
-        };
-        loop {
-            let position = state.queue.join(id, None);
-            if position.ahead == 0 {
-                break;
-            }
-            policy.on_position(Some(position));
-            if self.mutant != Some(Mutant::NeverPassed) {
-                policy.on_idle_permits(now, Duration::ZERO);
-            }
-            match policy.step(now) {
-                WaitStep::Evict(head) => state.queue.remove(head, |_| true),
-                WaitStep::Attempt => break,
-                _ => return,
-            }
         }
-        state.queue.remove(id, |_| true);
-        state.streams[stream] = Stream::Holding { since: state.tick };
+        let (mut policy, now) = (
+            WaitPolicy::new(profile(1, None), CallTimes::default()),
+            state.now(),
+        );
+        policy.on_position(Some(Position {
+            ticket: 2,
+            ahead: 1,
+            head: state.head,
+        }));
+        policy.on_larger_head(*state.noticed[stream].get_or_insert(now), Duration::ZERO);
+        if policy.may_pass(now) && self.mutant != Some(Mutant::NeverPassed) {
+            state.streams[stream] = Stream::Holding { since: state.tick };
+        }
     }
 
     fn run_large_call(&self, state: &mut State) {
-        let id = large_id(state.claim);
-        if state.claim.insists() && state.queue.join(id, None).ahead > 0 {
+        if state.seen.0 != [true; PERMITS] {
             return;
         }
-        if state.seen.0 == [true; PERMITS] {
-            state.is_served = state.free() == [true; PERMITS];
-            let turnover = (state.tick - state.seen.1) * TICK;
-            state.seen = ([false; PERMITS], state.tick);
-            if state.is_served || self.mutant == Some(Mutant::NeverInsists) {
-                state.queue.join(id, None);
-            } else if state.claim.on_passed(turnover, profile(PERMITS, false)) {
-                state.queue.remove(id, |_| true);
-                state.queue.join(large_id(state.claim), None);
-            }
-        } else if state.claim.insists() && self.mutant != Some(Mutant::NeverWithdraws) {
-            state.claim.advance(state.now());
-            if state.claim == Claim::Withdrawn {
-                state.queue.remove(id, |_| true);
-                state.seen.1 = state.tick;
-            }
+        state.is_served = state.free() == [true; PERMITS];
+        let (now, since) = (state.now(), state.seen.1);
+        state.seen = ([false; PERMITS], now);
+        if !state.is_served
+            && self.mutant != Some(Mutant::NeverClaims)
+            && state.claim.on_passed(since, now, profile(PERMITS, None))
+        {
+            let claim = if self.mutant == Some(Mutant::EndlessClaim) {
+                TICKS * TICK
+            } else {
+                state.claim.time
+            };
+            state.head = profile(PERMITS, Some(claim)).id(0, state.tick.into());
+            state.noticed = [None; STREAMS];
         }
     }
 }
@@ -170,14 +152,13 @@ impl Model for Scenario {
     type Action = u8;
 
     fn init_states(&self) -> Vec<State> {
-        let mut queue = WaitQueue::default();
-        queue.join(large_id(Claim::Ordinary), None);
         vec![State {
             tick: 0,
-            queue,
+            head: profile(PERMITS, Some(Duration::ZERO)).id(0, 0),
+            noticed: [None; STREAMS],
             streams: std::array::from_fn(|_| Stream::Holding { since: 0 }),
             long_hold_ended: self.is_nested.then_some(0),
-            claim: Claim::Ordinary,
+            claim: Claim::default(),
             seen: Default::default(),
             is_served: false,
         }]
@@ -202,12 +183,12 @@ impl Model for Scenario {
         vec![
             Property::<Self>::always(NOT_BLOCKED, |scenario, state| {
                 let limit = if scenario.is_nested {
-                    6 * MAX_HOLD
+                    8 * MAX_HOLD
                 } else {
                     MAX_HOLD + 1
                 };
                 state.streams.iter().all(
-                    |it| !matches!(it, Stream::Waiting { since, .. } if state.tick > since + limit),
+                    |it| !matches!(it, Stream::Waiting { since } if state.tick > since + limit),
                 )
             }),
             Property::<Self>::always(NOT_STARVED, |scenario, state| {
@@ -217,7 +198,7 @@ impl Model for Scenario {
                         .is_none_or(|end| state.tick <= end + 3 * MAX_HOLD)
             }),
             Property::<Self>::sometimes("it is served after it was passed", |_, state| {
-                state.is_served && state.claim.insists()
+                state.is_served && !state.claim.time.is_zero()
             }),
         ]
     }
@@ -237,7 +218,7 @@ pub(crate) fn is_caught(mutant: Mutant, mut scenario: Scenario) {
         .spawn_bfs()
         .join()
         .assert_any_discovery(match mutant {
-            Mutant::NeverPassed | Mutant::NeverWithdraws => NOT_BLOCKED,
-            Mutant::NeverInsists => NOT_STARVED,
+            Mutant::NeverPassed | Mutant::EndlessClaim => NOT_BLOCKED,
+            Mutant::NeverClaims => NOT_STARVED,
         });
 }

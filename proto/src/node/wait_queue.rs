@@ -9,14 +9,17 @@ use std::time::Duration;
 /// Identifies a waiter among all processes. In hex digits: 16 for its process, 1 for its kind, 3
 /// for its round-trip time in milliseconds, and 12 for its number in the process. The kind is 1 for
 /// a reader. It is 2 for a caller of permits, whose last 12 digits start with 3 for its weight and
-/// 3 for the semaphore's limit. A caller that insists has `fff` as its round-trip time.
+/// 3 for the semaphore's limit.
+///
+/// With a [claim](PermitDemand::claim), the 12 bits of the round-trip time are a 1, then 5 for the bit
+/// length of the claim in milliseconds, and 6 for the time in steps of 8 ms. Version 0.2.1 reads them as
+/// the longest time.
 pub type WaiterId = u128;
 
 /// The longest round-trip time that a waiter can claim. It bounds the wait for a dead head.
 const MAX_RTT: Duration = Duration::from_millis(500);
 
-/// Version 0.2.1 reads this value as [`MAX_RTT`].
-const INSISTS: WaiterId = 0xfff << 48;
+const HAS_CLAIM: u128 = 0x800;
 
 /// What other waiters need to know about a waiter. It is part of the [`WaiterId`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -36,8 +39,9 @@ pub struct PermitDemand {
     pub weight: u16,
     /// How many permits the semaphore has.
     pub limit: u16,
-    /// Whether smaller calls must let the permits drain for this one (U10).
-    pub insists: bool,
+    /// How long smaller calls must let the permits drain for this one, at least (U10). `None` for a single
+    /// permit, and for version 0.2.1.
+    pub claim: Option<Duration>,
 }
 
 impl WaiterProfile {
@@ -50,16 +54,15 @@ impl WaiterProfile {
                 u64::from(weight) << 36 | u64::from(limit) << 24 | number & 0xff_ffff,
             ),
         };
+        let rtt = self.rtt.min(MAX_RTT).as_millis();
+        let times = self.claim().map_or(rtt, |claim| {
+            let bits = (u128::BITS - claim.as_millis().leading_zeros()).min(31);
+            HAS_CLAIM | u128::from(bits) << 6 | rtt.div_ceil(8)
+        });
         WaiterId::from(process) << 64
             | WaiterId::from(kind) << 60
-            | self.rtt.min(MAX_RTT).as_millis() << 48
-            | if self.insists() { INSISTS } else { 0 }
+            | times << 48
             | WaiterId::from(rest)
-    }
-
-    /// See [`PermitDemand::insists`].
-    pub fn insists(self) -> bool {
-        self.permits.is_some_and(|demand| demand.insists)
     }
 
     /// Returns how many keys must be free for the waiter: its permits, or the one lock.
@@ -67,15 +70,27 @@ impl WaiterProfile {
         self.permits.map_or(1, |demand| demand.weight.max(1))
     }
 
-    /// Extracts the profile from an id.
+    /// See [`PermitDemand::claim`].
+    pub fn claim(self) -> Option<Duration> {
+        self.permits?.claim
+    }
+
+    /// Extracts the profile from an id. Its times are rounded up if it has a claim.
     pub fn from_id(id: WaiterId) -> Self {
+        let (rtt, claim) = match id >> 48 & 0xfff {
+            rtt if rtt & HAS_CLAIM == 0 || id >> 60 & 0xf != 2 => (rtt, None),
+            times => (
+                (times & 0x3f) * 8,
+                Some(Duration::from_millis((1 << (times >> 6 & 0x1f)) - 1)),
+            ),
+        };
         Self {
             is_reader: id >> 60 & 0xf == 1,
-            rtt: Duration::from_millis((id >> 48 & 0xfff) as u64).min(MAX_RTT),
+            rtt: Duration::from_millis(rtt as u64).min(MAX_RTT),
             permits: (id >> 60 & 0xf == 2).then_some(PermitDemand {
                 weight: (id >> 36 & 0xfff) as u16,
                 limit: (id >> 24 & 0xfff) as u16,
-                insists: id & INSISTS == INSISTS,
+                claim,
             }),
         }
     }

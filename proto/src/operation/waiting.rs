@@ -22,9 +22,19 @@ const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A call may race the head for this long before its deadline, or for half of a shorter wait.
 const MAX_RACE_TIME: Duration = Duration::from_secs(1);
 
+/// Behind a larger call of version 0.2.1, which cannot stop those that pass it, a waiter makes only one
+/// of this many periodic attempts.
+const RETRIES_PER_OLD_HEAD_ATTEMPT: u32 = 3;
+
 /// Returns the time in which a running waiter reacts to a change of the key or its queue.
 pub fn head_timeout(waiter: WaiterProfile) -> Duration {
     HEAD_TIMEOUT + HEAD_ROUND_TRIPS * waiter.rtt
+}
+
+/// Returns how long granted permits are kept for a caller that is not polled, after it has missed this
+/// many grants (U8). The time grows, so that a caller on a busy runtime is served too.
+pub fn collection_time(misses: u32) -> Duration {
+    (2 * HEAD_TIMEOUT).saturating_mul(4_u32.saturating_pow(misses))
 }
 
 /// The time limits of the call for which a waiter waits.
@@ -62,6 +72,7 @@ pub struct WaitPolicy {
     yields_until: Instant,
     retry_interval: Duration,
     retry_at: Instant,
+    retries: u32,
     /// Whether the attempt before the deadline is still to come.
     has_last_attempt: bool,
     /// The last known position, unless the waiter is the head.
@@ -70,8 +81,8 @@ pub struct WaitPolicy {
     has_advanced: bool,
     /// When the head has had enough time to take the free key.
     overdue_at: Option<Instant>,
-    /// When a larger head has kept permits idle for longer than this waiter would have used them.
-    passable_at: Option<Instant>,
+    /// When this process first saw the head, and its longest recent hold of these permits.
+    drain: Option<(Instant, Duration)>,
 }
 
 impl WaitPolicy {
@@ -106,7 +117,7 @@ impl WaitPolicy {
     /// Starts a wait between two attempts.
     pub fn start_waiting(&mut self, now: Instant, retry_interval: Duration) {
         (self.retry_interval, self.retry_at) = (retry_interval, now + retry_interval);
-        self.overdue_at = None;
+        (self.overdue_at, self.retries) = (None, 0);
         self.set_call(self.call, now);
     }
 
@@ -135,7 +146,7 @@ impl WaitPolicy {
             .zip(before)
             .is_some_and(|(new, old)| new.has_advanced_from(old));
         if position.map(|it| it.head) != before.map(|it| it.head) {
-            (self.overdue_at, self.passable_at) = (None, None);
+            (self.overdue_at, self.drain, self.retries) = (None, None, 0);
         }
     }
 
@@ -151,13 +162,30 @@ impl WaitPolicy {
         self.overdue_at.get_or_insert(now + delay);
     }
 
-    /// Records that enough permits are free for this waiter, whose process usually keeps them for
-    /// `hold`. A head that still lacks permits after that time waits for a longer holder (U9).
-    pub fn on_idle_permits(&mut self, now: Instant, hold: Duration) {
-        if self.is_behind_larger_call() {
-            self.passable_at
-                .get_or_insert(now + head_timeout(self.own) + hold * 3 / 2);
-        }
+    /// Records that this process has let the permits drain for the head `since` that time, and has
+    /// recently kept them for up to `hold`.
+    pub fn on_larger_head(&mut self, since: Instant, hold: Duration) {
+        self.drain = Some((since, hold));
+    }
+
+    /// Returns true if the waiter competes as if it were the head, because the head is a larger call
+    /// that has to wait for a longer holder anyway (U9).
+    pub fn may_pass(&self, now: Instant) -> bool {
+        now >= self.passes_from()
+    }
+
+    fn passes_from(&self) -> Instant {
+        self.head()
+            .claim()
+            .map_or(Instant::MAX, |claim| self.drained_at(claim))
+    }
+
+    /// Returns when holds like those of this process have ended, and `claim` has passed.
+    fn drained_at(&self, claim: Duration) -> Instant {
+        let drain = self.drain.filter(|_| self.is_behind_larger_call());
+        drain.map_or(Instant::MAX, |(since, hold)| {
+            since + 2 * head_timeout(self.head()) + claim.max(hold * 3 / 2)
+        })
     }
 
     /// Records that the waiter races the head. It may do so again once the queue has advanced.
@@ -172,35 +200,44 @@ impl WaitPolicy {
 
     /// Returns what to do at `now`.
     pub fn step(&mut self, now: Instant) -> WaitStep {
-        let never = Instant::MAX;
-        let mut evict_at = self.overdue_at.unwrap_or(never);
-        let mut last_attempt = if self.has_last_attempt {
+        let (evict_at, is_behind_larger) = (
+            self.overdue_at.unwrap_or(Instant::MAX),
+            self.is_behind_larger_call(),
+        );
+        let last_attempt = if !self.has_last_attempt {
+            Instant::MAX
+        } else if is_behind_larger && self.head().claim() != Some(Duration::ZERO) {
+            // Calls with short waits would otherwise starve the head.
+            self.last_attempt_at().max(self.drained_at(Duration::ZERO))
+        } else {
             self.last_attempt_at()
-        } else {
-            never
         };
-        let passable_at = self.passable_at.unwrap_or(never);
-        if self.head().insists() && self.is_behind_larger_call() {
-            last_attempt = last_attempt.max(passable_at);
-        } else {
-            evict_at = evict_at.min(passable_at);
+        if let Some(position) = self.position.filter(|_| now >= evict_at) {
+            (self.overdue_at, self.has_advanced) = (None, false);
+            return WaitStep::Evict(position.head);
         }
         if now >= last_attempt {
             return WaitStep::Attempt;
         }
-        if let Some(position) = self.position.filter(|_| now >= evict_at) {
-            (self.overdue_at, self.passable_at, self.has_advanced) = (None, None, false);
-            return WaitStep::Evict(position.head);
+        if self.may_pass(now) {
+            // The head may have changed since the position was read.
+            return WaitStep::Refresh;
         }
         if now >= self.retry_at {
-            self.retry_at = now + self.retry_interval;
-            return if self.is_behind_larger_call() {
-                WaitStep::Refresh
-            } else {
+            (self.retry_at, self.retries) = (now + self.retry_interval, self.retries + 1);
+            let is_due = !is_behind_larger
+                || self.head().claim().is_none() && self.retries >= RETRIES_PER_OLD_HEAD_ATTEMPT;
+            return if is_due {
                 WaitStep::Attempt
+            } else {
+                WaitStep::Refresh
             };
         }
-        let until = self.retry_at.min(last_attempt).min(evict_at);
+        let until = self
+            .retry_at
+            .min(last_attempt)
+            .min(evict_at)
+            .min(self.passes_from());
         match self.races_from() {
             from if now >= from => WaitStep::RaceUntil(until),
             from => WaitStep::WaitUntil(until.min(from)),
@@ -232,47 +269,27 @@ impl WaitPolicy {
     }
 }
 
-/// How a call for several permits stands toward smaller calls (U10).
+/// The claim of a call for several permits against smaller calls (U10).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Claim {
-    /// It has an ordinary place in the queue, from which they may evict it (U9).
-    #[default]
-    Ordinary,
-    /// They have passed it. Once it is the head again, it insists for this long.
-    Passed(Duration),
-    /// They must let the permits drain until this time.
-    Insisting(Instant),
-    /// The permits did not drain. It stays out of the queue until it is passed again.
-    Withdrawn,
+pub struct Claim {
+    /// The value for the call's place in the queue.
+    pub time: Duration,
+    ends_at: Instant,
 }
 
 impl Claim {
-    /// Records that an attempt failed, although enough different permits were released or free within
-    /// `turnover`. So no long holder is in the way. Returns true if the call must queue anew.
-    pub fn on_passed(&mut self, turnover: Duration, own: WaiterProfile) -> bool {
-        let is_news = !self.insists();
-        if is_news {
-            // Other processes need a moment to notice the queue.
-            *self = Self::Passed(2 * turnover + 4 * head_timeout(own));
+    /// Records that an attempt failed, although enough different permits have been free or released `since`
+    /// that time. So no long holder is in the way. Returns true if the call has a new claim.
+    pub fn on_passed(&mut self, since: Instant, now: Instant, own: WaiterProfile) -> bool {
+        // A holder may be waiting for a further permit, so every claim must end.
+        if now < self.ends_at {
+            return false;
         }
-        is_news
-    }
-
-    /// Advances the claim of a call that nobody is ahead of. Returns when to do so again.
-    pub fn advance(&mut self, now: Instant) -> Instant {
-        *self = match *self {
-            Self::Passed(time) => Self::Insisting(now + time),
-            Self::Insisting(until) if now >= until => Self::Withdrawn,
-            unchanged => unchanged,
-        };
-        match *self {
-            Self::Insisting(until) => until,
-            _ => Instant::MAX,
-        }
-    }
-
-    /// Returns the value of [`WaiterProfile::insists`] for the call's place in the queue.
-    pub fn insists(self) -> bool {
-        matches!(self, Self::Passed(_) | Self::Insisting(_))
+        let turnover = now.saturating_since(since.max(self.ends_at));
+        let millis = (turnover * 3 / 2 + head_timeout(own)).as_millis() as u64;
+        // The times that an id can express.
+        self.time = Duration::from_millis(millis.next_power_of_two() - 1);
+        self.ends_at = now + 2 * head_timeout(own) + self.time;
+        true
     }
 }

@@ -77,7 +77,7 @@ impl AcquirePermitCall {
     }
 
     /// Makes an attempt, and repeats it while that is likely to succeed.
-    async fn take_free(&self, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
+    pub(super) async fn take_free(&self, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
         let call = self.call_for(&self.semaphore);
         let mut restarts = Restarts::new(self.limits, call.restart_deadline());
         let (mut picks, mut free, mut before) = (Picks::default(), Vec::new(), None);
@@ -102,7 +102,10 @@ impl AcquirePermitCall {
                 .is_due(&mut refused.failed, self.is_out_of_time())
                 .await?
             {
-                if !picks.is_due(&call, self.weight, &refused).await {
+                // Callers that keep colliding are better served together, in the lane.
+                let prefers_lane =
+                    *attempts > 1 && self.limits.deadline.is_some() && !self.is_out_of_time();
+                if prefers_lane || !picks.is_due(&call, self.weight, &refused).await {
                     return Err(refused.failed.error);
                 }
                 *attempts += 1;
@@ -111,9 +114,29 @@ impl AcquirePermitCall {
         }
     }
 
+    /// Returns a copy of the call that starts now, and whose attempts are not cut short.
+    pub(super) fn without_deadline(&self) -> Self {
+        let limits = Limits {
+            started: clock::now(),
+            deadline: None,
+            ..self.limits
+        };
+        Self {
+            limits,
+            ..self.clone()
+        }
+    }
+
     /// Returns true if both calls would get the same leases.
     pub(super) fn has_terms_of(&self, other: &Self) -> bool {
-        let times = |it: &Self| (it.limits.ttl, it.each.keep_alive, it.each.rare().max_hold);
+        let times = |it: &Self| {
+            (
+                it.weight,
+                it.limits.ttl,
+                it.each.keep_alive,
+                it.each.rare().max_hold,
+            )
+        };
         let (own, others) = (self.each.rare(), other.each.rare());
         times(self) == times(other) && own.label == others.label && own.note == others.note
     }

@@ -1,20 +1,21 @@
 //! The background task that takes permits for the callers of one lane (U8, U10).
 //!
 //! The lane has one place in the semaphore's wait queue. In its *turn* it takes the free permits in
-//! batches, and then queues again at the tail.
+//! batches, and then queues again at the tail. While its first caller waits for several permits, a second
+//! dispatcher queues behind it for the smaller calls, so that they pass it as other processes would (U9).
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
 use crate::acquire::fifo::{self, PermitCallers, Waiter};
-use crate::acquire::permits::call::{AcquirePermitCall, Picks, Refused, pick};
-use crate::acquire::permits::lane::{Lane, OpenLane, Semaphores};
+use crate::acquire::permits::call::{Picks, Refused, pick};
+use crate::acquire::permits::lane::{Batch, Lane, OpenLane};
 use crate::acquire::restart::Restarts;
-use crate::acquire::retry::Limits;
 use crate::acquire::wait::{Conflict, KeysWatch, RetryPacer};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
@@ -24,10 +25,10 @@ use crate::node::wait_queue::{Join, WaitQueues};
 use crate::proto::backoff::Backoff;
 use crate::proto::lease::{Key, Permit};
 use crate::proto::node::wait_queue::{PermitDemand, WaiterProfile};
-use crate::proto::operation::waiting::Claim;
+use crate::proto::operation::waiting::{Claim, head_timeout};
 use crate::proto::time::Instant;
 
-/// The maximum number of permits that a lane of single permits watches.
+/// The maximum number of permits that a caller of one permit watches.
 const MAX_WATCHED_PERMITS: u16 = 64;
 
 /// How often the first waiter of a larger semaphore tries without a notification.
@@ -40,92 +41,125 @@ const FIRST_BATCH: usize = 48;
 /// The most attempts in flight.
 const MAX_BATCH: usize = 256;
 
+/// The bound on weights that includes every caller.
+const ANY_WEIGHT: u16 = u16::MAX;
+
 /// Starts the dispatcher of a new lane. It ends with the last caller, or when the router is closed.
 pub(super) fn spawn(open: OpenLane) {
-    let leases = Arc::clone(&open.lane.first.each.leases);
+    let leases = Arc::clone(&open.lane.unit.each.leases);
     leases.executor.clone().spawn(async move {
-        // Dropped last, so that a shutdown waits for the release of uncollected grants.
-        let _active = leases.active_calls.enter();
-        let serve = async move {
-            let (lane, queue) = (&*open.lane, open.lane.first.queue());
-            while open.has_work().await {
-                tokio::select! {
-                    biased;
-                    () = lane.emptied() => {}
-                    ended = Dispatcher::new(&open, &queue).run() => if let Err(error) = ended {
-                        for (id, _) in lane.start_batch(usize::MAX) {
-                            lane.finish(id, Err(error.clone()));
-                        }
-                    }
-                }
-                lane.end_batch();
-            }
-        };
+        // In this order, so that a shutdown waits for the release of uncollected grants.
+        let (_active, open) = (leases.active_calls.enter(), open);
         tokio::select! {
             biased;
             () = leases.readiness.closed(leases.lifecycle()) => {}
-            () = serve => {}
+            () = open.close_when_empty() => {}
+            () = serve(&open, ANY_WEIGHT) => {}
         }
     });
 }
 
+/// Serves the callers that need fewer than `below` permits. Never completes.
+fn serve(open: &OpenLane, below: u16) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let (lane, queue) = (&*open.lane, open.lane.unit.queue());
+        loop {
+            lane.until_first_weight(below, |it| it.is_some()).await;
+            tokio::select! {
+                biased;
+                () = lane.until_first_weight(below, |it| it.is_none()) => {}
+                ended = Dispatcher::new(open, &queue, below).run() => if let Err(error) = ended {
+                    lane.fail_each(|_| Some(error.clone()));
+                }
+            }
+        }
+    })
+}
+
 struct Dispatcher<'a> {
-    semaphores: &'a Semaphores,
+    open: &'a OpenLane,
     lane: &'a Lane,
-    call: &'a AcquirePermitCall,
     queue: &'a Key,
+    /// Only callers that need fewer permits are served.
+    below: u16,
     view_nodes: Arc<ViewNodes>,
     limit: u16,
     rtt: Duration,
+    /// The weight and the claim of the current place in the queue.
+    weight: u16,
+    claim: Claim,
     /// The free permits according to the last batch.
     free: Vec<u16>,
-    claim: Claim,
 }
 
 /// The watch of a call for several permits, and when it began.
 type Turnover = Option<(KeysWatch, Instant)>;
 
 impl<'a> Dispatcher<'a> {
-    fn new(open: &'a OpenLane, queue: &'a Key) -> Self {
-        let call = &open.lane.first;
-        let view_nodes = call.each.leases.nodes();
+    fn new(open: &'a OpenLane, queue: &'a Key, below: u16) -> Self {
+        let view_nodes = open.lane.unit.each.leases.nodes();
+        let owner = view_nodes.handle(view_nodes.view.place(queue).nodes()[0]);
         Self {
-            semaphores: &open.semaphores,
+            open,
             lane: &open.lane,
-            call,
             queue,
-            rtt: view_nodes
-                .handle(view_nodes.view.place(queue).nodes()[0])
-                .reply_time
-                .shortest(),
+            below,
+            rtt: owner.reply_time.shortest(),
             view_nodes,
             limit: 0,
+            weight: 1,
+            claim: Claim::default(),
             free: Vec::new(),
-            claim: Claim::Ordinary,
         }
     }
 
     /// Takes turns until no caller is left, or an error that waiting cannot cure.
     async fn run(mut self) -> Result<(), Error> {
-        let mut is_exhausted = self.lane.obstacle().is_some_and(|it| it.is_contention());
-        while self.lane.has_waiters() {
-            self.update_view()?;
-            let mut waiter = self.waiter();
+        let is_exhausted = self.lane.obstacle().is_some_and(|it| it.is_contention());
+        let (mut join, mut previous) = (
             if is_exhausted {
-                self.wait_in_queue(&mut waiter, Join::Always).await;
-            } else if self.may_have_rivals() {
-                self.wait_in_queue(&mut waiter, Join::IfNotEmpty).await;
+                Join::Always
+            } else {
+                Join::IfNotEmpty
+            },
+            None,
+        );
+        loop {
+            self.view_nodes = self.lane.unit.each.leases.nodes();
+            self.limit = self.lane.unit.limit(&self.view_nodes)?;
+            let Some(weight) = self.lane.first_weight(self.below) else {
+                return Ok(());
+            };
+            if weight > self.limit {
+                self.lane
+                    .fail_each(|call| call.limit(&self.view_nodes).err());
+                continue;
             }
-            is_exhausted = self.take_turn(waiter).await?;
+            if std::mem::replace(&mut self.weight, weight) != weight {
+                self.claim = Claim::default();
+            }
+            let mut waiter = self.waiter();
+            if join != Join::IfNotEmpty || self.may_have_rivals() {
+                waiter.take_place(&self.view_nodes, join).await;
+            }
+            drop(previous.take());
+            let (open, from) = (self.open, clock::now() + head_timeout(self.profile()));
+            let smaller_calls = async {
+                // Most turns end before they could pass, unless one of them is about to give up.
+                let mut most_urgent = open.lane.most_urgent.subscribe();
+                let is_urgent = most_urgent
+                    .wait_for(|it| it.deadline.is_some_and(|end| end <= from + it.node_timeout));
+                clock::within(Some(from), async { drop(is_urgent.await) }).await;
+                serve(open, weight).await;
+            };
+            tokio::select! {
+                biased;
+                next = self.take_turn(&mut waiter) => join = next?,
+                () = smaller_calls, if weight > 1 => {}
+            }
+            // Leaving before the new place exists would wake the next waiter.
+            previous = (join == Join::AtFront).then_some(waiter);
         }
-        Ok(())
-    }
-
-    /// Returns true if the view has changed.
-    fn update_view(&mut self) -> Result<bool, Error> {
-        let before = std::mem::replace(&mut self.view_nodes, self.call.each.leases.nodes());
-        self.limit = self.call.limit(&self.view_nodes)?;
-        Ok(!Arc::ptr_eq(&before, &self.view_nodes))
     }
 
     fn may_have_rivals(&self) -> bool {
@@ -133,6 +167,7 @@ impl<'a> Dispatcher<'a> {
         fifo::probe_semaphore(&self.view_nodes, self.queue);
         fifo::may_have_waiters(&self.view_nodes, self.queue, false)
             || self
+                .open
                 .semaphores
                 .local_queues
                 .may_have_waiters(self.queue, false)
@@ -140,10 +175,11 @@ impl<'a> Dispatcher<'a> {
     }
 
     fn profile(&self) -> WaiterProfile {
+        let claim = (self.weight > 1).then_some(self.claim.time);
         let demand = PermitDemand {
-            weight: self.call.weight,
+            weight: self.weight,
             limit: self.limit,
-            insists: self.claim.insists(),
+            claim,
         };
         WaiterProfile {
             is_reader: false,
@@ -154,108 +190,130 @@ impl<'a> Dispatcher<'a> {
 
     /// Returns a waiter that has no place yet.
     fn waiter(&self) -> Waiter<'a> {
-        let (semaphore, limit) = (self.call.semaphore.clone(), self.limit);
-        let count = if self.call.weight > 1 {
+        let (semaphore, limit) = (self.lane.unit.semaphore.clone(), self.limit);
+        let count = if self.weight > 1 {
             limit
         } else {
             MAX_WATCHED_PERMITS
         };
         let numbers = pick(&[], rand::random_range(0..limit), limit).take(count.into());
-        let hold_times = self.semaphores.hold_times.clone();
+        let history = Arc::clone(&self.open.semaphores.history);
         let callers = PermitCallers {
             watched: numbers
                 .map(|it| semaphore.permit(Permit::Number(it)))
                 .collect(),
             most_urgent: self.lane.most_urgent.subscribe(),
-            usual_hold: Box::new(move || hold_times.usual(&semaphore)),
-            local_queues: Arc::clone(&self.semaphores.local_queues) as _,
+            drain: Box::new(move |head| {
+                (history.first_seen(head), history.longest_hold(&semaphore))
+            }),
+            local_queues: Arc::clone(&self.open.semaphores.local_queues) as _,
         };
         let (times, life) = (
             *callers.most_urgent.borrow(),
-            self.call.each.leases.lifecycle(),
+            self.lane.unit.each.leases.lifecycle(),
         );
         Waiter::new(self.queue, times, life, Some(self.profile()), Weak::new()).for_permits(callers)
     }
 
-    /// Waits behind the waiters that are ahead. Returns false if there were none.
-    async fn wait_in_queue(&mut self, waiter: &mut Waiter<'_>, join: Join) -> bool {
-        waiter.take_place(&self.view_nodes, join).await;
-        let is_behind = waiter.is_behind();
-        if is_behind {
-            let error = self.lane.obstacle().filter(Error::is_contention);
-            self.lane
-                .set_obstacle(waiter.explain(error.unwrap_or_else(|| self.exhausted())));
+    /// Records why the callers wait. `None` stands for other holders.
+    fn report(&self, waiter: &Waiter<'_>, error: Option<Error>) {
+        if self.below == ANY_WEIGHT {
+            let (key, permits) = (self.lane.unit.semaphore.clone(), self.limit);
+            let error = error.unwrap_or(Error::Exhausted {
+                key,
+                permits,
+                holder: None,
+                remaining: None,
+            });
+            self.lane.set_obstacle(waiter.explain(error));
+        }
+    }
+
+    /// Waits behind the waiters that go first. Returns false if there are none.
+    async fn wait_in_queue(&mut self, waiter: &mut Waiter<'_>) -> bool {
+        let must_wait = waiter.is_behind() && !waiter.may_pass();
+        if must_wait {
+            self.report(waiter, self.lane.obstacle().filter(Error::is_contention));
             waiter.wait_for_turn(&self.view_nodes).await;
             self.free.clear();
         }
-        is_behind
+        must_wait
     }
 
-    fn exhausted(&self) -> Error {
-        Error::Exhausted {
-            key: self.call.semaphore.clone(),
-            permits: self.limit,
-            holder: None,
-            remaining: None,
-        }
-    }
-
-    /// Waits for permits, and takes as many as are free. Returns true if the lane must queue for more.
-    async fn take_turn(&mut self, mut waiter: Waiter<'a>) -> Result<bool, Error> {
-        let (mut pacer, mut turnover, mut passed_within) = (RetryPacer::default(), None, None);
+    /// Waits for permits, and takes as many as are free. Returns how to queue for the next turn.
+    async fn take_turn(&mut self, waiter: &mut Waiter<'a>) -> Result<Join, Error> {
+        let (mut pacer, mut turnover, mut watched_since) = (RetryPacer::default(), None, None);
+        let (lane, below, weight) = (self.lane, self.below, Some(self.weight));
+        self.wait_in_queue(waiter).await;
         loop {
-            let (served, refused) = self.take_free(&mut waiter).await?;
-            let Some(Refused { mut failed, .. }) = refused else {
-                return Ok(false);
+            let (served, Some(Refused { mut failed, .. })) = self.take_free(waiter).await? else {
+                return Ok(Join::IfNotEmpty);
             };
             let conflict = &mut failed.conflict;
-            let is_exhausted = conflict.is_contention();
-            if served > 0 || self.view_nodes.newest().is_some() {
-                return Ok(is_exhausted);
-            }
-            if is_exhausted && self.limit > MAX_WATCHED_PERMITS {
-                conflict.retry_within(UNWATCHED_RETRY_INTERVAL);
-            }
-            if !is_exhausted || self.call.weight == 1 {
+            if !conflict.is_contention() {
                 waiter
                     .wait(&mut pacer, &self.view_nodes, conflict, None)
                     .await;
                 continue;
             }
-            if passed_within
-                .take()
-                .is_some_and(|time| self.claim.on_passed(time, self.profile()))
-            {
-                return Ok(true);
+            if served > 0 || self.view_nodes.newest().is_some() {
+                return Ok(Join::Always);
             }
-            // U10: a large call that has been evicted must not return before it has been passed.
-            let may_join = turnover.is_none() && self.claim != Claim::Withdrawn;
-            if !(may_join && self.wait_in_queue(&mut waiter, Join::Always).await) {
-                passed_within = self.collect(&mut waiter, &mut turnover, conflict).await;
+            if lane.first_weight(below) != weight {
+                return Ok(if waiter.has_place() && !waiter.is_behind() {
+                    Join::AtFront
+                } else {
+                    Join::Always
+                });
+            }
+            if watched_since
+                .take()
+                .is_some_and(|since| self.claim.on_passed(since, clock::now(), self.profile()))
+            {
+                return Ok(Join::AtFront);
+            }
+            if self.limit > MAX_WATCHED_PERMITS {
+                conflict.retry_within(UNWATCHED_RETRY_INTERVAL);
+            }
+            if self.weight == 1 {
+                waiter
+                    .wait(&mut pacer, &self.view_nodes, conflict, None)
+                    .await;
+            } else {
+                waiter.take_place(&self.view_nodes, Join::Always).await;
+                if self.wait_in_queue(waiter).await {
+                    turnover = None;
+                    continue;
+                }
+                watched_since = tokio::select! {
+                    since = self.collect(waiter, &mut turnover, conflict) => since,
+                    () = lane.until_first_weight(below, |it| it != weight) => None,
+                };
+            }
+            // The head may have made a claim since the position was read.
+            if waiter.may_pass() {
+                waiter.take_place(&self.view_nodes, Join::Always).await;
+                if self.wait_in_queue(waiter).await {
+                    (turnover, watched_since) = (None, None);
+                }
             }
         }
     }
 
     /// Waits for the next attempt of a call for several permits. If enough different permits have been
-    /// free by then, returns the time that this took.
+    /// free by then, returns since when they were watched.
     async fn collect(
-        &mut self,
-        waiter: &mut Waiter<'a>,
+        &self,
+        waiter: &Waiter<'_>,
         turnover: &mut Turnover,
         conflict: &Conflict,
-    ) -> Option<Duration> {
-        let (now, view_nodes) = (clock::now(), Arc::clone(&self.view_nodes));
-        let until = self.claim.advance(now).min(now + conflict.retry_delay());
-        if self.claim == Claim::Withdrawn && waiter.has_place() {
-            (*waiter, *turnover) = (self.waiter(), None);
-        }
-        // The probe keeps the queue from expiring.
-        fifo::probe_semaphore(&view_nodes, self.queue);
+    ) -> Option<Instant> {
+        let (now, view_nodes) = (clock::now(), &self.view_nodes);
         if turnover.is_none() {
             let mut everywhere = Conflict::busy_everywhere(&view_nodes.view.place(self.queue));
-            everywhere.set_needed(self.call.weight);
+            everywhere.set_needed(self.weight);
             *turnover = everywhere
-                .watch_turnover(&view_nodes, &waiter.watched())
+                .watch_turnover(view_nodes, &waiter.watched())
                 .zip(Some(now));
         }
         let (mut event, mut since) = (WatchEvent::Lost, now);
@@ -266,123 +324,138 @@ impl<'a> Dispatcher<'a> {
                 return None;
             }
             tokio::select! {
-                seen = clock::within(Some(until), watch) => (event, since) = (seen?, *began),
+                seen = clock::within(Some(now + conflict.retry_delay()), watch) => (event, since) = (seen?, *began),
                 () = view_changed => return None,
             }
         }
         *turnover = None;
         if event != WatchEvent::Changed {
             // G9: after a split vote the rivals would collide again. Without a watch, this polls.
-            clock::sleep_until(now + Backoff::SPLIT.wait(u32::MAX, rand::random())).await;
+            let failures = if event == WatchEvent::Lost {
+                u32::MAX
+            } else {
+                2
+            };
+            clock::sleep_until(now + Backoff::SPLIT.wait(failures, rand::random())).await;
         }
-        (event != WatchEvent::Lost).then(|| clock::now().saturating_since(since))
+        (event != WatchEvent::Lost).then_some(since)
     }
 
-    /// Sends batches until one is refused, or the turn is used up. Returns how many callers were served.
+    /// Sends batches until one is refused, or the turn is used up. Returns how many permits were granted.
     async fn take_free(
         &mut self,
         waiter: &mut Waiter<'_>,
     ) -> Result<(usize, Option<Refused>), Error> {
-        let mut call = self.call.call_for(self.queue);
-        call.limits = Limits {
-            started: clock::now(),
-            deadline: None,
-            ..call.limits
-        };
+        let unit = self.lane.unit.without_deadline();
+        let call = unit.call_for(self.queue);
         let mut restarts = Restarts::new(call.limits, call.restart_deadline());
         let (mut served, mut picks) = (0, Picks::default());
         let refused = loop {
+            tokio::task::coop::consume_budget().await;
+            unit.each.leases.lifecycle().check()?;
+            let first = self.lane.first_weight(self.below);
             // In a newer view, the queue may be on another node.
-            if self.update_view()? || !self.lane.has_waiters() {
+            if self.view_nodes.newest().is_some() || first.is_none_or(|it| it > self.limit) {
                 break None;
             }
-            let (granted, refused) = self.send_batch(served).await;
+            let (granted, refused) = self.send(self.next_batch(served)).await;
             served += granted;
+            self.report(waiter, refused.as_ref().map(|it| it.failed.error.clone()));
             if let Some(mut refused) = refused {
-                self.lane
-                    .set_obstacle(waiter.explain(refused.failed.error.clone()));
+                let weight = self.lane.first_weight(self.below).unwrap_or(1);
                 if !(restarts.is_due(&mut refused.failed, false).await?
-                    || picks.is_due(&call, self.call.weight, &refused).await)
+                    || picks.is_due(&call, weight, &refused).await)
                 {
                     break Some(refused);
                 }
-            } else if granted > 0 {
-                self.lane.set_obstacle(self.exhausted());
             }
-            let is_used_up = served * usize::from(self.call.weight) >= self.limit.into();
-            if is_used_up
-                || served > 0
-                    && (waiter.is_behind() || !waiter.has_place() && self.may_have_rivals())
-            {
+            let is_out_of_turn =
+                || waiter.is_behind() || !waiter.has_place() && self.may_have_rivals();
+            if served >= self.limit.into() || served > 0 && is_out_of_turn() {
                 break None;
             }
         };
         if served > 0 {
-            self.claim = Claim::Ordinary;
+            self.claim = Claim::default();
             waiter.on_granted();
         }
         Ok((served, refused))
     }
 
-    /// Makes one attempt for each of the first callers. Returns the number of grants, and the refusal
-    /// of the last caller that had one.
-    async fn send_batch(&mut self, served: usize) -> (usize, Option<Refused>) {
-        tokio::task::coop::consume_budget().await;
-        let (limit, weight) = (self.limit, usize::from(self.call.weight));
-        let is_quorum = self.view_nodes.view.place(self.queue).nodes().len() > 1;
-        let numbers: Vec<_> = pick(&self.free, rand::random_range(0..limit), limit).collect();
-        let size = if is_quorum {
-            self.free.len() / weight
+    fn is_quorum(&self) -> bool {
+        self.view_nodes.view.place(self.queue).nodes().len() > 1
+    }
+
+    /// Chooses the callers of the next batch, after this turn has had `served` permits.
+    fn next_batch(&self, served: usize) -> Batch<'a> {
+        // Q4: each unanswered attempt costs the server a search for its permits.
+        let is_outage = self.lane.obstacle().is_some_and(|it| !it.is_contention());
+        let max_calls = if is_outage {
+            1
         } else {
-            FIRST_BATCH + 2 * served
+            (FIRST_BATCH + 2 * served).min(MAX_BATCH)
         };
-        let mut choices: Vec<_> = numbers
-            .chunks_exact(weight)
-            .take(size.clamp(1, MAX_BATCH))
-            .collect();
-        if is_quorum {
-            // Q3: one more caller repeats the first choice. Its refusal lists the permits that are left.
-            choices.push(choices[0]);
-        }
-        let (callers, began, view_nodes) = (
-            self.lane.start_batch(choices.len()),
-            clock::now(),
-            &self.view_nodes,
-        );
-        let mut attempts = FuturesUnordered::new();
-        for ((id, call), numbers) in callers.into_iter().zip(choices) {
-            attempts.push(async move {
-                (
-                    id,
-                    call.attempt(view_nodes, limit, numbers.to_vec()).await,
-                    call,
-                )
-            });
+        let (is_quorum, limit) = (self.is_quorum(), usize::from(self.limit));
+        let (mut calls, mut total, mut min_weight) = (0, 0, 1);
+        self.lane.start_batch(self.below, |weight, attempts| {
+            // Q3: a quorum gets one call beyond its free permits, whose refusal lists those that are left.
+            let has_room = if is_quorum {
+                calls < 2 || total <= self.free.len()
+            } else {
+                total + usize::from(weight) <= limit
+            };
+            // Smaller calls would take the permits that the first one has been waiting for.
+            if calls == 0 && served == 0 && attempts > 0 && self.free.len() < weight.into() {
+                min_weight = weight;
+            }
+            (calls, total) = (calls + 1, total + usize::from(weight));
+            has_room && calls <= max_calls && (min_weight..=self.limit).contains(&weight)
+        })
+    }
+
+    /// Makes one attempt for each call. Returns the number of granted permits, and the last refusal.
+    async fn send(&mut self, batch: Batch<'_>) -> (usize, Option<Refused>) {
+        let (limit, began, view_nodes) = (self.limit, clock::now(), &self.view_nodes);
+        let numbers: Vec<_> = pick(&self.free, rand::random_range(0..limit), limit).collect();
+        let available = if self.is_quorum() {
+            self.free.len().min(numbers.len())
+        } else {
+            numbers.len()
+        };
+        let (mut attempts, mut next) = (FuturesUnordered::new(), 0);
+        for (index, call) in batch.calls.iter().enumerate() {
+            let weight = usize::from(call.weight);
+            // A call beyond the free permits repeats the first choice.
+            let start = if next + weight <= available { next } else { 0 };
+            next += weight;
+            let attempt = call.attempt(view_nodes, limit, numbers[start..start + weight].to_vec());
+            attempts.push(async move { (index, call, attempt.await) });
         }
         let (mut granted, mut last) = (0, None);
-        while let Some((id, result, call)) = attempts.next().await {
+        while let Some((index, call, result)) = attempts.next().await {
             match result {
                 Ok(guards) => {
-                    granted += 1;
-                    self.lane.grant(&call, guards);
+                    granted += guards.len();
+                    self.lane.deliver(call, Ok(guards));
                 }
                 Err(refused) if !refused.failed.error.is_transient() => {
-                    self.lane.finish(id, Err(refused.failed.error))
+                    self.lane.deliver(call, Err(refused.failed.error))
                 }
                 Err(refused) => {
                     last = last
-                        .filter(|(other, _)| *other > id)
-                        .or(Some((id, refused)))
+                        .filter(|(other, _)| *other > index)
+                        .or(Some((index, refused)))
                 }
             }
         }
-        self.lane.end_batch();
         let refused = last.map(|(_, refused)| refused);
         self.rtt = clock::now().saturating_since(began);
-        self.free = refused
-            .as_ref()
-            .map(|it| it.free.clone())
-            .unwrap_or_default();
+        match &refused {
+            Some(refused) => self.free.clone_from(&refused.free),
+            None => self
+                .free
+                .retain(|it| !numbers[..next.min(numbers.len())].contains(it)),
+        }
         (granted, refused)
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::acquire::many::GuardSet;
-use crate::acquire::permits::hold_times::HoldTimer;
+use crate::acquire::permits::history::HoldTimer;
 use crate::clock;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Guard, Released};

@@ -1,22 +1,23 @@
 //! A router's waiting callers of permits.
 //!
-//! The callers of one semaphore with the same weight form a *lane*. Its dispatcher attempts for them
-//! in their order of arrival, and leaves each result for its caller to collect. So no caller depends
-//! on another one being polled.
+//! The callers of one semaphore form a *lane*. Its dispatcher attempts for them in their order of
+//! arrival, and leaves each result for its caller to collect. So no caller depends on another one being
+//! polled. A grant that is not collected soon is released, and its caller joins again when it runs.
 //!
 //! # Lock order
 //!
-//! The map of lanes, then a lane. Guards and settings are dropped outside of both.
+//! The map of lanes, then a lane. Guards are dropped outside of both.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::acquire::permits::call::AcquirePermitCall;
-use crate::acquire::permits::hold_times::HoldTimes;
+use crate::acquire::permits::history::History;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::closing::outstanding::Outstanding;
@@ -24,28 +25,27 @@ use crate::lease::guard::Guard;
 use crate::lease::local_queue::QueueHistory;
 use crate::node::MemoryQueues;
 use crate::proto::lease::Key;
-use crate::proto::operation::waiting::CallTimes;
+use crate::proto::operation::waiting::{CallTimes, collection_time};
 use crate::proto::time::Instant;
 use crate::runtime::shrink::shrink_if_sparse;
 
 /// What one router knows about its semaphores.
 #[derive(Default)]
 pub(crate) struct Semaphores {
-    /// By semaphore and weight. Each lane here has a dispatcher.
-    lanes: Mutex<HashMap<Key, BTreeMap<u16, Arc<Lane>>>>,
-    pub(super) hold_times: HoldTimes,
+    /// Each lane here has a dispatcher.
+    lanes: Mutex<HashMap<Key, Arc<Lane>>>,
+    pub(super) history: Arc<History>,
     pub(super) local_queues: Arc<MemoryQueues>,
 }
 
 /// When a call started, and a serial number.
-pub(super) type CallerId = (Instant, u64);
+type CallerId = (Instant, u64);
 
 pub(super) struct Lane {
-    /// The call that opened the lane. It has the router, the semaphore and the weight.
-    pub(super) first: AcquirePermitCall,
+    /// A call for one permit of the lane's semaphore.
+    pub(super) unit: AcquirePermitCall,
     pub(super) most_urgent: watch::Sender<CallTimes>,
     state: Mutex<State>,
-    /// Tells the dispatcher that the first caller has come, or the last one has gone.
     changed: Notify,
 }
 
@@ -53,12 +53,12 @@ pub(super) struct Lane {
 struct State {
     waiting: BTreeMap<CallerId, Waiting>,
     deadlines: BTreeSet<(Instant, CallerId)>,
-    /// Results that have not been collected, with their numbers of attempts.
-    results: BTreeMap<CallerId, (Result<Vec<Guard>, Error>, u32)>,
+    /// Grants that have not been collected, and when each is released.
+    grants: BTreeMap<CallerId, (Vec<Guard>, Instant)>,
     /// Why the callers wait. `None` if they only wait for replies.
     obstacle: Option<Error>,
     serial: u64,
-    is_attempting: bool,
+    batches: usize,
     /// Makes `drained` wait for the current batch, which may have a grant for a canceled call.
     canceled: Option<Outstanding>,
 }
@@ -69,38 +69,42 @@ struct Waiting {
     times: CallTimes,
     /// When the caller has given up, even if it has not been polled.
     gives_up_at: Instant,
+    collection_time: Duration,
     attempts: u32,
-    /// Dropping this wakes the caller.
-    _done: oneshot::Sender<()>,
+    done: oneshot::Sender<(u32, Result<(), Error>)>,
 }
 
 impl Semaphores {
     pub(super) fn has_waiters(&self, semaphore: &Key) -> bool {
-        let lanes = self.lanes.lock();
-        lanes
+        self.lanes
+            .lock()
             .get(semaphore)
-            .is_some_and(|lanes| lanes.values().any(|lane| lane.has_waiters()))
+            .is_some_and(|lane| !lane.state.lock().waiting.is_empty())
     }
 
-    /// Adds `call` to its lane, after its own attempt has met `refusal`. Calls `spawn` for a new lane.
+    /// Adds `call` to its lane, after its own attempt has met `refusal` and it has failed to collect
+    /// `misses` grants. Calls `spawn` for a new lane.
     pub(super) fn join<'a>(
         self: &Arc<Self>,
         call: &'a AcquirePermitCall,
         refusal: Option<Error>,
+        misses: u32,
         spawn: fn(OpenLane),
     ) -> Caller<'a> {
         let (mut lanes, mut is_new) = (self.lanes.lock(), false);
-        let by_weight = lanes.entry(call.semaphore.clone()).or_default();
-        let lane = by_weight.entry(call.weight).or_insert_with(|| {
+        let lane = lanes.entry(call.semaphore.clone()).or_insert_with(|| {
             is_new = true;
             Arc::new(Lane {
-                first: call.clone(),
+                unit: AcquirePermitCall {
+                    weight: 1,
+                    ..call.clone()
+                },
                 most_urgent: watch::Sender::default(),
                 state: Mutex::default(),
                 changed: Notify::new(),
             })
         });
-        let caller = lane.push(call, refusal);
+        let caller = lane.push(call, refusal, misses);
         drop(lanes);
         if is_new {
             spawn(OpenLane {
@@ -125,26 +129,39 @@ pub(super) struct OpenLane {
 }
 
 impl OpenLane {
-    /// Waits for a caller that needs permits. Closes the lane and returns false if all have gone.
-    pub(super) async fn has_work(&self) -> bool {
-        while !self.lane.has_waiters() {
-            if self.close_if(|state| state.waiting.is_empty() && state.results.is_empty()) {
-                return false;
+    /// Releases the grants that are not collected in time. Closes the lane and returns once it is empty.
+    pub(super) async fn close_when_empty(&self) {
+        loop {
+            let changed = self.lane.changed.notified();
+            if self.close_if(|state| state.waiting.is_empty() && state.grants.is_empty()) {
+                return;
             }
-            self.lane.changed.notified().await;
+            let next = self
+                .lane
+                .state
+                .lock()
+                .grants
+                .iter()
+                .map(|(&id, &(_, due))| (due, id))
+                .min();
+            if clock::within(next.map(|it| it.0), changed).await.is_none() {
+                let uncollected =
+                    next.and_then(|(_, id)| self.lane.state.lock().grants.remove(&id));
+                drop(uncollected);
+            }
         }
-        true
     }
 
     fn close_if(&self, is_due: fn(&State) -> bool) -> bool {
-        let (mut lanes, semaphore) = (self.semaphores.lanes.lock(), &self.lane.first.semaphore);
+        let (mut lanes, semaphore) = (self.semaphores.lanes.lock(), &self.lane.unit.semaphore);
         let is_due = is_due(&self.lane.state.lock());
-        if is_due && let Some(by_weight) = lanes.get_mut(semaphore) {
-            by_weight.retain(|_, lane| !Arc::ptr_eq(lane, &self.lane));
-            if by_weight.is_empty() {
-                lanes.remove(semaphore);
-                shrink_if_sparse(&mut lanes);
-            }
+        if is_due
+            && lanes
+                .get(semaphore)
+                .is_some_and(|it| Arc::ptr_eq(it, &self.lane))
+        {
+            lanes.remove(semaphore);
+            shrink_if_sparse(&mut lanes);
         }
         is_due
     }
@@ -162,23 +179,21 @@ impl Lane {
         self: &Arc<Self>,
         call: &'a AcquirePermitCall,
         refusal: Option<Error>,
+        misses: u32,
     ) -> Caller<'a> {
         let (sender, done) = oneshot::channel();
-        let mut waiting = Waiting {
-            call: call.clone(),
+        let waiting = Waiting {
+            call: call.without_deadline(),
             times: call.call_for(&call.semaphore).times(),
             gives_up_at: call.limits.answer_by().unwrap_or(Instant::MAX),
+            collection_time: collection_time(misses).min(call.limits.ttl.get() / 2),
             attempts: 0,
-            _done: sender,
+            done: sender,
         };
-        waiting.call.limits.deadline = None;
         let mut state = self.state.lock();
         state.serial += 1;
         let id = (call.limits.started, state.serial);
-        if state.waiting.is_empty() {
-            state.obstacle = refusal;
-            self.changed.notify_one();
-        } else if state.obstacle.is_none() {
+        if state.waiting.is_empty() || state.obstacle.is_none() {
             state.obstacle = refusal;
         }
         state.deadlines.insert((waiting.gives_up_at, id));
@@ -192,38 +207,50 @@ impl Lane {
         }
     }
 
-    fn remove(&self, state: &mut State, id: CallerId) -> Option<Waiting> {
-        let waiting = state.waiting.remove(&id);
-        if let Some(waiting) = &waiting {
-            state.deadlines.remove(&(waiting.gives_up_at, id));
-        }
+    /// Removes a caller, and tells it `result`.
+    fn finish(&self, state: &mut State, id: CallerId, result: Result<(), Error>) {
+        let Some(waiting) = state.waiting.remove(&id) else {
+            return;
+        };
+        state.deadlines.remove(&(waiting.gives_up_at, id));
+        let _ = waiting.done.send((waiting.attempts, result));
         self.publish(state);
-        waiting
     }
 
     fn publish(&self, state: &State) {
-        match state
+        if let Some(times) = state
             .deadlines
             .first()
             .map(|(_, id)| state.waiting[id].times)
         {
-            Some(times) => {
-                _ = self
-                    .most_urgent
-                    .send_if_modified(|it| std::mem::replace(it, times) != times)
-            }
-            None => self.changed.notify_one(),
+            self.most_urgent
+                .send_if_modified(|it| std::mem::replace(it, times) != times);
         }
+        self.changed.notify_waiters();
     }
 
-    pub(super) fn has_waiters(&self) -> bool {
-        !self.state.lock().waiting.is_empty()
+    /// Returns the weight of the first caller that needs fewer than `below` permits.
+    pub(super) fn first_weight(&self, below: u16) -> Option<u16> {
+        self.state
+            .lock()
+            .waiting
+            .values()
+            .map(|it| it.call.weight)
+            .find(|&it| it < below)
     }
 
-    /// Completes when no caller waits.
-    pub(super) async fn emptied(&self) {
-        while self.has_waiters() {
-            self.changed.notified().await;
+    /// Completes when `is_due` accepts [`Self::first_weight`].
+    pub(super) async fn until_first_weight(
+        &self,
+        below: u16,
+        is_due: impl Fn(Option<u16>) -> bool,
+    ) {
+        loop {
+            let changed = self.changed.notified();
+            if is_due(self.first_weight(below)) {
+                return;
+            }
+            changed.await;
         }
     }
 
@@ -235,61 +262,85 @@ impl Lane {
         self.state.lock().obstacle = Some(error);
     }
 
-    /// Returns the error of a caller whose time is up.
-    fn timeout_error(&self) -> Error {
-        let call = self.first.call_for(&self.first.semaphore);
-        self.obstacle()
-            .unwrap_or_else(|| call.queue_error(&QueueHistory::Unanswered))
+    fn time_out(&self, state: &mut State, id: CallerId) {
+        let silence = || {
+            self.unit
+                .call_for(&self.unit.semaphore)
+                .queue_error(&QueueHistory::Unanswered)
+        };
+        let error = state.obstacle.clone().unwrap_or_else(silence);
+        self.finish(state, id, Err(error));
     }
 
-    /// Returns the first `size` callers, and counts an attempt for each.
-    pub(super) fn start_batch(&self, size: usize) -> Vec<(CallerId, AcquirePermitCall)> {
-        let overdue = || {
-            self.state
-                .lock()
-                .deadlines
-                .first()
-                .copied()
-                .filter(|it| it.0 <= clock::now())
-        };
-        while let Some((_, id)) = overdue() {
-            self.finish(id, Err(self.timeout_error()));
+    /// Fails the callers for which `check` returns an error.
+    pub(super) fn fail_each(&self, check: impl Fn(&AcquirePermitCall) -> Option<Error>) {
+        let mut state = self.state.lock();
+        let failed: Vec<_> = state
+            .waiting
+            .iter()
+            .filter_map(|(&id, it)| Some((id, check(&it.call)?)))
+            .collect();
+        for (id, error) in failed {
+            self.finish(&mut state, id, Err(error));
         }
+    }
+
+    /// Starts a batch with the first callers that need fewer than `below` permits, for as long as `fits`
+    /// accepts their weights and earlier attempts.
+    pub(super) fn start_batch(
+        &self,
+        below: u16,
+        mut fits: impl FnMut(u16, u32) -> bool,
+    ) -> Batch<'_> {
         let mut state = self.state.lock();
-        state.is_attempting = true;
-        let start = |(&id, waiting): (_, &mut Waiting)| {
+        while let Some(&(_, id)) = state.deadlines.first().filter(|it| it.0 <= clock::now()) {
+            self.time_out(&mut state, id);
+        }
+        state.batches += 1;
+        let callers = state
+            .waiting
+            .values_mut()
+            .filter(|it| it.call.weight < below);
+        let start = |waiting: &mut Waiting| {
             waiting.attempts += 1;
-            (id, waiting.call.clone())
+            waiting.call.clone()
         };
-        state.waiting.iter_mut().take(size).map(start).collect()
+        let calls = callers
+            .take_while(|it| fits(it.call.weight, it.attempts))
+            .map(start)
+            .collect();
+        Batch { lane: self, calls }
     }
 
-    pub(super) fn end_batch(&self) {
-        let mut state = self.state.lock();
-        (state.is_attempting, state.canceled) = (false, None);
-    }
-
-    /// Gives the permits that were taken for `call` to the first caller that they suit. A release in the
+    /// Gives the result of an attempt for `call` to the first caller with the same terms. A release in the
     /// middle of a batch would otherwise let a later caller go first.
-    pub(super) fn grant(&self, call: &AcquirePermitCall, guards: Vec<Guard>) {
-        let state = self.state.lock();
-        let first = state
+    pub(super) fn deliver(&self, call: &AcquirePermitCall, result: Result<Vec<Guard>, Error>) {
+        let mut state = self.state.lock();
+        let Some((&id, first)) = state
             .waiting
             .iter()
             .find(|(_, it)| it.call.has_terms_of(call))
-            .map(|(&id, _)| id);
-        drop(state);
-        if let Some(id) = first {
-            self.finish(id, Ok(guards));
-        }
+        else {
+            return;
+        };
+        let due = clock::now() + first.collection_time;
+        let result = result.map(|guards| drop(state.grants.insert(id, (guards, due))));
+        self.finish(&mut state, id, result);
     }
+}
 
-    /// Leaves `result` for a caller, or drops it if the caller has gone.
-    pub(super) fn finish(&self, id: CallerId, result: Result<Vec<Guard>, Error>) {
-        let mut state = self.state.lock();
-        if let Some(waiting) = self.remove(&mut state, id) {
-            state.results.insert(id, (result, waiting.attempts));
-            drop(state);
+/// The calls whose attempts are in flight.
+pub(super) struct Batch<'a> {
+    lane: &'a Lane,
+    pub(super) calls: Vec<AcquirePermitCall>,
+}
+
+impl Drop for Batch<'_> {
+    fn drop(&mut self) {
+        let mut state = self.lane.state.lock();
+        state.batches -= 1;
+        if state.batches == 0 {
+            state.canceled = None;
         }
     }
 }
@@ -299,43 +350,50 @@ pub(super) struct Caller<'a> {
     lane: Arc<Lane>,
     call: &'a AcquirePermitCall,
     id: CallerId,
-    done: oneshot::Receiver<()>,
+    done: oneshot::Receiver<(u32, Result<(), Error>)>,
 }
 
 impl Caller<'_> {
     /// Waits for permits until the call's deadline, and adds the dispatcher's attempts to `attempts`.
-    pub(super) async fn wait(mut self, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
+    /// Returns `None` if the grant was released before this future was polled.
+    pub(super) async fn wait(mut self, attempts: &mut u32) -> Result<Option<Vec<Guard>>, Error> {
         let (limits, _waiting) = (
             self.call.limits,
             self.call.each.leases.counters().waiting.enter(),
         );
-        if clock::within(limits.deadline, &mut self.done)
-            .await
-            .is_none()
+        let mut done = clock::within(limits.deadline, &mut self.done).await;
+        // However short its wait is, a call gets the time for one reply.
+        if done.is_none() && (self.lane.obstacle().is_none() || self.lane.state.lock().batches > 0)
         {
-            // However short its wait is, a call gets the time for one reply.
-            if self.lane.obstacle().is_none() || self.lane.state.lock().is_attempting {
-                clock::within(limits.answer_by(), &mut self.done).await;
-            }
+            done = clock::within(limits.answer_by(), &mut self.done).await;
         }
         let mut state = self.lane.state.lock();
-        let finished = state.results.remove(&self.id);
-        let made = state.waiting.get(&self.id).map(|it| it.attempts);
-        drop(state);
-        let timed_out = || Some((Err(self.lane.timeout_error()), made?));
-        let (result, made) = finished.or_else(timed_out).ok_or(Error::Closed)?;
+        if done.is_none() {
+            self.await_batch(&mut state);
+            self.lane.time_out(&mut state, self.id);
+        }
+        let done = done.map_or_else(|| self.done.try_recv().ok(), Result::ok);
+        let (made, result) = done.ok_or(Error::Closed)?;
         *attempts += made;
-        result
+        result.map(|()| state.grants.remove(&self.id).map(|(guards, _)| guards))
+    }
+
+    /// See [`State::canceled`].
+    fn await_batch(&self, state: &mut State) {
+        if state.batches > 0 && state.waiting.contains_key(&self.id) {
+            state.canceled = Some(self.call.each.leases.context.outstanding.start());
+        }
     }
 }
 
 impl Drop for Caller<'_> {
     fn drop(&mut self) {
         let mut state = self.lane.state.lock();
-        let _result = state.results.remove(&self.id);
-        let waiting = self.lane.remove(&mut state, self.id);
-        if waiting.is_some() && state.is_attempting {
-            state.canceled = Some(self.call.each.leases.context.outstanding.start());
+        self.await_batch(&mut state);
+        self.lane.finish(&mut state, self.id, Ok(()));
+        let _grant = state.grants.remove(&self.id);
+        if state.waiting.is_empty() && state.grants.is_empty() {
+            self.lane.changed.notify_waiters();
         }
         drop(state);
     }

@@ -40,7 +40,7 @@ impl WaitQueues for MemoryQueues {
             waiters.set_status(waiter, QueueStatus::Unused);
         } else if waiters.set_status(waiter, QueueStatus::Pending) {
             let queue = queues.entry(key.clone()).or_default();
-            waiters.set_position(waiter, queue.join(waiter, waiters.ticket(waiter)));
+            waiters.set_position(waiter, queue.join(waiter, waiters.ticket(waiter, join)));
         }
     }
 

@@ -91,7 +91,7 @@ async fn long_jobs_do_not_overtake_a_call_for_all_permits() {
     );
 }
 
-/// The head is a process that insists on two permits, and never takes them.
+/// The head is a process of version 0.2.1 that never takes its two permits.
 #[tokio::test]
 async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
     let cluster = Cluster::start(Arm::Redis, 1);
@@ -112,7 +112,7 @@ async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
     let (first, second) = (connect().await, connect().await);
     let (queue, head) = (
         format!("ringlock!q:{KEY}#*"),
-        "00000000000000012fff002003000001",
+        "00000000000000012000002003000001",
     );
     let queued = || server.client().zcard::<_, usize>(&queue).unwrap();
     let mut process = server.client();
@@ -168,7 +168,7 @@ async fn small_calls_pass_a_large_one_that_waits_for_a_long_holder() {
     }
 }
 
-/// The quick stream evicts the large call, and the slow one then takes the permits again.
+/// The quick stream passes the large call until the slow ones have finished.
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn streams_of_small_calls_do_not_starve_a_large_one() {
@@ -182,13 +182,13 @@ async fn streams_of_small_calls_do_not_starve_a_large_one() {
             sleep(ms(700)).await;
         }
         let call = connect(&cluster).await.permits(KEY).acquire().weight(3);
-        drop(call.wait(ms(5_000)).await.unwrap());
+        drop(call.wait(ms(2_500)).await.unwrap());
         assert!(streams.try_join_next().is_none(), "a small call failed");
     }
 }
 
 #[tokio::test]
-async fn renewals_of_a_long_holder_do_not_make_a_large_call_insist() {
+async fn renewals_of_a_long_holder_do_not_cause_a_claim() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let TestNode::Redis(server) = &cluster.nodes[0] else {
         panic!("no server");
@@ -240,4 +240,37 @@ async fn waiters_far_from_the_server_are_served_in_batches() {
         let granted = timeout(6 * rtt, calls.join_all()).await.unwrap();
         assert!(granted.iter().all(Result::is_ok) && unpolled.await.is_ok());
     }
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn callers_of_one_router_are_served_in_order_whatever_their_weights() {
+    for nodes in [1, 3] {
+        let cluster = Cluster::start(Arm::Memory, nodes);
+        let (permits, mut callers) = (connect(&cluster).await.permits(KEY), JoinSet::new());
+        for weight in [1; 12].into_iter().chain([2, 3, 3]) {
+            callers.spawn(take_turns(permits.clone(), weight, 12 * HOLD));
+        }
+        callers.join_all().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_caller_that_is_not_polled_keeps_no_permit() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let (slow, other) = (
+        connect(&cluster).await.permits(KEY),
+        connect(&cluster).await.permits(KEY),
+    );
+    let (held, mut unpolled) = (
+        other.acquire().await.unwrap(),
+        slow.acquire().weight(3).into_future(),
+    );
+    assert!(timeout(HOLD, &mut unpolled).await.is_err());
+    drop(held);
+    sleep(2 * HOLD).await;
+    drop(other.try_acquire().weight(3).await.unwrap());
+    sleep(ms(20_000)).await;
+    assert_eq!(unpolled.await.unwrap().loss(), None);
 }

@@ -239,10 +239,10 @@ impl Queues {
             }
             QueueCommand::Join(key, waiter, join) => {
                 let verb = match join {
-                    Join::Always => "join",
+                    Join::Always | Join::AtFront => "join",
                     Join::IfNotEmpty => "follow",
                 };
-                let ticket = self.waiters.ticket(*waiter);
+                let ticket = self.waiters.ticket(*waiter, *join);
                 let rest = [
                     ticket.map_or_else(String::new, |ticket| ticket.to_string()),
                     QUEUE_TTL.as_millis().to_string(),
