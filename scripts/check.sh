@@ -75,6 +75,10 @@ say "features of applications, and Windows"
 scripts/compatibility.sh quick
 scripts/platforms.sh windows
 
+say "scripts"
+command -v shellcheck >/dev/null || install_package shellcheck ShellCheck shellcheck shellcheck
+shellcheck --external-sources scripts/compare.sh
+
 say "alert rules"
 command -v promtool >/dev/null ||
   install_package prometheus golang-github-prometheus prometheus prometheus

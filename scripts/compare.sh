@@ -18,7 +18,7 @@ build() {
   mkdir -p "$folder/$1"
   cp Cargo.lock "$folder/$1"
   {
-    sed -e "s|ringlock-releases|$1|" -e 's|^edition.*|edition = "2024"|' -e '/^.lints/,$d' \
+    sed -e "s|ringlock-releases|$1|" -e 's|^edition.*|edition = "2024"|' -e '/^license/d' -e '/^.lints/,$d' \
       -e "s|\"\.\./\.\.\"|\"$2\"|" -e "s|\"\.\./|\"$PWD/benches/|" -e "s|\"src/|\"$PWD/benches/releases/src/|" \
       benches/releases/Cargo.toml
     printf '[workspace]\n[profile.release]\ncodegen-units = 1\n'
