@@ -533,11 +533,16 @@ mod tests {
         let own = own.unwrap_or_default();
         let mut made = BTreeSet::new();
         for event in own
-            .split("target: ")
+            .split("emit!(")
             .skip(1)
             .filter(|event| event.contains("event = \""))
         {
-            let target = event.split(',').next().unwrap_or_default().to_lowercase();
+            let target = event
+                .split(',')
+                .nth(1)
+                .unwrap_or_default()
+                .trim()
+                .to_lowercase();
             let name = event
                 .split("event = \"")
                 .nth(1)
