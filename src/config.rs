@@ -202,7 +202,7 @@ impl Default for RouterConfig {
             max_ttl: Duration::from_secs(30),
             view_lease: Duration::from_secs(10),
             // Outlasts the entry of a crashed holder: 11 s, or 13.75 s for a reader.
-            wait: Duration::from_secs(15),
+            wait: DEFAULT_WAIT,
             max_hold: Duration::from_secs(3600),
             max_local_handoffs: MAX_LOCAL_HANDOFFS,
             hand_overs: MAX_LOCAL_HANDOFFS,
@@ -226,6 +226,9 @@ const MAX_LOCAL_HANDOFFS: u32 = 16;
 
 /// The minimum `max_hold`. A shorter lease would end before its caller could use it.
 pub(crate) const MIN_HOLD: Duration = Duration::from_millis(10);
+
+/// The default of [`RouterConfig::wait`].
+pub(crate) const DEFAULT_WAIT: Duration = Duration::from_secs(15);
 
 /// The shortest node timeout.
 const MIN_NODE_TIMEOUT: Duration = Duration::from_millis(1);

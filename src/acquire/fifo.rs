@@ -25,7 +25,7 @@ use crate::node::WatchEvent;
 use crate::node::wait_queue::{Join, QueueEntry, QueueStatus, SavedEntry, WaitQueues};
 use crate::proto::lease::Key;
 use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile};
-use crate::proto::operation::waiting::{CallTimes, WaitPolicy, WaitStep, head_timeout};
+use crate::proto::operation::waiting::{CallTimes, Drain, WaitPolicy, WaitStep, head_timeout};
 use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
 
@@ -64,8 +64,8 @@ pub(super) struct PermitCallers {
     pub(super) watched: Arc<[Key]>,
     /// The caller with the earliest deadline.
     pub(super) most_urgent: watch::Receiver<CallTimes>,
-    /// Returns the arguments of [`WaitPolicy::on_larger_head`] for a head.
-    pub(super) drain: Box<dyn Fn(WaiterId) -> (Instant, Duration) + Send + Sync>,
+    /// Returns the argument of [`WaitPolicy::on_larger_head`] for a head.
+    pub(super) drain: Box<dyn Fn(WaiterId) -> Drain + Send + Sync>,
     /// Orders this router's own waiters if no node can keep the queue.
     pub(super) local_queues: Arc<dyn WaitQueues>,
 }
@@ -126,7 +126,7 @@ impl<'a> Waiter<'a> {
         if let Some(entry) = self.entry.take()
             && let QueueStatus::Behind(position) = entry.status()
             && !self.is_racing
-            && !self.policy.is_behind_larger_call()
+            && self.policy.evicts_after_grant()
         {
             entry.evict(position.head);
         }
@@ -356,8 +356,7 @@ impl<'a> Waiter<'a> {
             if let (Some(position), Some(callers)) = (position, &self.permits)
                 && self.policy.is_behind_larger_call()
             {
-                let (since, hold) = (callers.drain)(position.head);
-                self.policy.on_larger_head(since, hold);
+                self.policy.on_larger_head((callers.drain)(position.head));
             }
             return status;
         }

@@ -294,7 +294,7 @@ impl Call for AcquirePermit {
             guards,
             self.semaphores
                 .history
-                .start_hold(&call.semaphore, self.each.leases.defaults.wait),
+                .start_hold(&call.semaphore, call.usual_wait()),
         ))
     }
 }
@@ -307,7 +307,8 @@ impl AcquirePermit {
         loop {
             call.limit(&leases.nodes())?;
             let mut refusal = None;
-            if is_one_try || !self.semaphores.has_waiters(&call.semaphore) {
+            // A direct attempt would keep the permits of a slow consumer idle.
+            if is_one_try || misses == 0 && !self.semaphores.has_waiters(&call.semaphore) {
                 match call.attempt_unless_queued(attempts).await {
                     Ok(Some(guards)) => return Ok(guards),
                     Ok(None) => {}

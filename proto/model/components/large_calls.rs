@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ringlock_proto::node::wait_queue::{PermitDemand, Position, WaiterId, WaiterProfile};
-use ringlock_proto::operation::waiting::{CallTimes, Claim, WaitPolicy};
+use ringlock_proto::operation::waiting::{CallTimes, Claim, Drain, WaitPolicy};
 use ringlock_proto::time::Instant;
 use stateright::{Checker, Model, Property};
 
@@ -118,7 +118,11 @@ impl Scenario {
             ahead: 1,
             head: state.head,
         }));
-        policy.on_larger_head(*state.noticed[stream].get_or_insert(now), Duration::ZERO);
+        policy.on_larger_head(Drain {
+            since: *state.noticed[stream].get_or_insert(now),
+            hold: Duration::ZERO,
+            wait: Duration::MAX,
+        });
         if policy.may_pass(now) && self.mutant != Some(Mutant::NeverPassed) {
             state.streams[stream] = Stream::Holding { since: state.tick };
         }

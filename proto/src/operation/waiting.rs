@@ -48,6 +48,17 @@ pub struct CallTimes {
     pub node_timeout: Duration,
 }
 
+/// What a router knows while it lets the permits drain for a larger call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Drain {
+    /// When it first saw that call at the head.
+    pub since: Instant,
+    /// Its own longest recent hold of these permits.
+    pub hold: Duration,
+    /// How long its callers usually wait. The drain ends before they would give up.
+    pub wait: Duration,
+}
+
 /// The next action of a waiter that is not the head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitStep {
@@ -81,8 +92,7 @@ pub struct WaitPolicy {
     has_advanced: bool,
     /// When the head has had enough time to take the free key.
     overdue_at: Option<Instant>,
-    /// When this process first saw the head, and its longest recent hold of these permits.
-    drain: Option<(Instant, Duration)>,
+    drain: Option<Drain>,
 }
 
 impl WaitPolicy {
@@ -162,10 +172,15 @@ impl WaitPolicy {
         self.overdue_at.get_or_insert(now + delay);
     }
 
-    /// Records that this process has let the permits drain for the head `since` that time, and has
-    /// recently kept them for up to `hold`.
-    pub fn on_larger_head(&mut self, since: Instant, hold: Duration) {
-        self.drain = Some((since, hold));
+    /// Records that the waiter lets the permits drain for the head.
+    pub fn on_larger_head(&mut self, drain: Drain) {
+        self.drain = Some(drain);
+    }
+
+    /// Returns true if a grant out of turn removes the head (U5). A larger call keeps its place if it can
+    /// be passed there.
+    pub fn evicts_after_grant(&self) -> bool {
+        !self.is_behind_larger_call() || self.head().claim().is_none()
     }
 
     /// Returns true if the waiter competes as if it were the head, because the head is a larger call
@@ -183,8 +198,9 @@ impl WaitPolicy {
     /// Returns when holds like those of this process have ended, and `claim` has passed.
     fn drained_at(&self, claim: Duration) -> Instant {
         let drain = self.drain.filter(|_| self.is_behind_larger_call());
-        drain.map_or(Instant::MAX, |(since, hold)| {
-            since + 2 * head_timeout(self.head()) + claim.max(hold * 3 / 2)
+        drain.map_or(Instant::MAX, |Drain { since, hold, wait }| {
+            let time = 2 * head_timeout(self.head()) + claim.max(hold * 3 / 2);
+            since + time.min(wait.saturating_sub(MAX_RACE_TIME))
         })
     }
 

@@ -4,6 +4,7 @@
 mod picks;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 
@@ -17,6 +18,7 @@ use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
+use crate::config::DEFAULT_WAIT;
 use crate::error::Error;
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::lifecycle::operation::Operation;
@@ -112,6 +114,11 @@ impl AcquirePermitCall {
             }
             before = Some(refused.failed.error);
         }
+    }
+
+    /// Returns the router's `wait`, or the default if that is longer.
+    pub(super) fn usual_wait(&self) -> Duration {
+        self.each.leases.defaults.wait.max(DEFAULT_WAIT)
     }
 
     /// Returns a copy of the call that starts now, and whose attempts are not cut short.

@@ -25,7 +25,7 @@ use crate::node::wait_queue::{Join, WaitQueues};
 use crate::proto::backoff::Backoff;
 use crate::proto::lease::{Key, Permit};
 use crate::proto::node::wait_queue::{PermitDemand, WaiterProfile};
-use crate::proto::operation::waiting::{Claim, head_timeout};
+use crate::proto::operation::waiting::{Claim, Drain, head_timeout};
 use crate::proto::time::Instant;
 
 /// The maximum number of permits that a caller of one permit watches.
@@ -35,8 +35,8 @@ const MAX_WATCHED_PERMITS: u16 = 64;
 const UNWATCHED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The most attempts in the first batch of a turn. A single node reports its free permits only with a
-/// refusal, and a refusal within a batch costs far less than another round trip.
-const FIRST_BATCH: usize = 48;
+/// refusal, so the batches grow until one is refused.
+const FIRST_BATCH: usize = 4;
 
 /// The most attempts in flight.
 const MAX_BATCH: usize = 256;
@@ -198,13 +198,16 @@ impl<'a> Dispatcher<'a> {
         };
         let numbers = pick(&[], rand::random_range(0..limit), limit).take(count.into());
         let history = Arc::clone(&self.open.semaphores.history);
+        let wait = self.lane.unit.usual_wait();
         let callers = PermitCallers {
             watched: numbers
                 .map(|it| semaphore.permit(Permit::Number(it)))
                 .collect(),
             most_urgent: self.lane.most_urgent.subscribe(),
-            drain: Box::new(move |head| {
-                (history.first_seen(head), history.longest_hold(&semaphore))
+            drain: Box::new(move |head| Drain {
+                since: history.first_seen(head),
+                hold: history.longest_hold(&semaphore),
+                wait,
             }),
             local_queues: Arc::clone(&self.open.semaphores.local_queues) as _,
         };
@@ -393,7 +396,7 @@ impl<'a> Dispatcher<'a> {
         let max_calls = if is_outage {
             1
         } else {
-            (FIRST_BATCH + 2 * served).min(MAX_BATCH)
+            (FIRST_BATCH + 4 * served).min(MAX_BATCH)
         };
         let (is_quorum, limit) = (self.is_quorum(), usize::from(self.limit));
         let (mut calls, mut total, mut min_weight) = (0, 0, 1);

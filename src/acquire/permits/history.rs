@@ -1,6 +1,6 @@
 //! What a router remembers between calls in order to decide when to pass a larger call (U9).
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +11,11 @@ use crate::clock;
 use crate::proto::lease::Key;
 use crate::proto::node::wait_queue::WaiterId;
 use crate::proto::time::Instant;
+use crate::runtime::fork::ProcessOrigin;
+use crate::runtime::shrink::shrink_if_sparse;
 
-/// Semaphores that share an entry displace each other, and then count as briefly held.
-const HOLD_ENTRIES: usize = 32;
+/// Beyond this many semaphores, those that are not in use are forgotten even if their holds are recent.
+const MAX_IDLE_SEMAPHORES: usize = 1_024;
 
 /// A hold counts as recent for this many times its length.
 const RECENT_HOLDS: u32 = 3;
@@ -23,39 +25,53 @@ const MAX_HEADS: usize = 256;
 
 #[derive(Default)]
 pub(super) struct History {
-    holds: [Mutex<Hold>; HOLD_ENTRIES],
+    /// By the hash of the semaphore.
+    holds: Mutex<HashMap<u64, Holds>>,
+    origin: ProcessOrigin,
     /// When each large call was first seen at the head of a queue, oldest first.
     heads: Mutex<VecDeque<(WaiterId, Instant)>>,
 }
 
-/// The longest recent hold of the semaphore with this hash.
+/// The holds of one semaphore.
 #[derive(Default)]
-struct Hold {
-    hash: u64,
-    length: Duration,
+struct Holds {
+    running: u32,
+    finished: u32,
+    longest: Duration,
+    /// When a hold of about that length last ended.
     ended_at: Instant,
 }
 
 impl History {
     /// Starts to time a hold. One that exceeds `max` is ignored, because no caller would wait it out.
     pub(super) fn start_hold(self: &Arc<Self>, semaphore: &Key, max: Duration) -> HoldTimer {
+        let (hash, since, mut holds) = (
+            xxh3_64(semaphore.as_bytes()),
+            clock::now(),
+            self.holds.lock(),
+        );
+        if holds.len() == holds.capacity() && !holds.contains_key(&hash) {
+            holds.retain(|_, it| it.running > 0 || it.is_recent(since));
+            // The next sweep comes after as many new semaphores.
+            let kept = holds.len();
+            holds.reserve(kept);
+        }
+        holds.entry(hash).or_default().running += 1;
         HoldTimer {
             history: Arc::clone(self),
-            hash: xxh3_64(semaphore.as_bytes()),
-            since: clock::now(),
+            hash,
+            since,
             max,
         }
     }
 
-    /// Returns zero if no hold is known.
+    /// Returns zero if no recent hold is known.
     pub(super) fn longest_hold(&self, semaphore: &Key) -> Duration {
-        let hash = xxh3_64(semaphore.as_bytes());
-        let hold = self.holds[hash as usize % HOLD_ENTRIES].lock();
-        if hold.is_recent(hash, clock::now()) {
-            hold.length
-        } else {
-            Duration::ZERO
-        }
+        let holds = self.holds.lock();
+        let holds = holds.get(&xxh3_64(semaphore.as_bytes()));
+        holds
+            .filter(|it| it.is_recent(clock::now()))
+            .map_or(Duration::ZERO, Holds::estimate)
     }
 
     pub(super) fn first_seen(&self, head: WaiterId) -> Instant {
@@ -71,9 +87,29 @@ impl History {
     }
 }
 
-impl Hold {
-    fn is_recent(&self, hash: u64, now: Instant) -> bool {
-        self.hash == hash && now < self.ended_at + RECENT_HOLDS * self.length
+impl Holds {
+    /// The shortest holds end first, so the longest so far says little while most are still running.
+    fn estimate(&self) -> Duration {
+        let allowance = self.longest.saturating_mul(self.running) / self.finished.max(1);
+        self.longest.saturating_add(allowance)
+    }
+
+    fn is_recent(&self, now: Instant) -> bool {
+        now < self.ended_at + self.estimate().saturating_mul(RECENT_HOLDS)
+    }
+
+    fn finish(&mut self, length: Duration, max: Duration, now: Instant) {
+        if length <= max {
+            if !self.is_recent(now) || length > self.longest {
+                (self.longest, self.ended_at) = (length, now);
+            } else if 2 * length > self.longest {
+                self.ended_at = now;
+            }
+        }
+        (self.running, self.finished) = (
+            self.running.saturating_sub(1),
+            self.finished.saturating_add(1),
+        );
     }
 }
 
@@ -87,21 +123,18 @@ pub(super) struct HoldTimer {
 
 impl Drop for HoldTimer {
     fn drop(&mut self) {
-        let (hash, ended_at) = (self.hash, clock::now());
-        let length = ended_at.saturating_since(self.since);
-        // This never waits, because a forked child may have inherited the mutex locked.
-        if let Some(mut hold) = self.history.holds[hash as usize % HOLD_ENTRIES].try_lock()
-            && length <= self.max
-        {
-            if !hold.is_recent(hash, ended_at) || length > hold.length {
-                *hold = Hold {
-                    hash,
-                    length,
-                    ended_at,
-                };
-            } else if 2 * length > hold.length {
-                hold.ended_at = ended_at;
-            }
+        // A forked child may have inherited the mutex locked.
+        if self.history.origin.is_forked_child() {
+            return;
+        }
+        let (mut all, now) = (self.history.holds.lock(), clock::now());
+        let Some(holds) = all.get_mut(&self.hash) else {
+            return;
+        };
+        holds.finish(now.saturating_since(self.since), self.max, now);
+        if holds.running == 0 && all.len() > MAX_IDLE_SEMAPHORES {
+            all.remove(&self.hash);
+            shrink_if_sparse(&mut all);
         }
     }
 }
