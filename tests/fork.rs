@@ -477,6 +477,26 @@ fn routers_share_threads_and_leave_none(stage: &Stage) {
 
 /// `main` returns right after dropping its guards, while tasks have more and a `static` has the router.
 fn an_exit_leaves_nothing_on_the_server(stage: &Stage) {
+    check_exit(stage, runtime);
+    check_exit(stage, || {
+        Builder::new_multi_thread()
+            .worker_threads(8)
+            .enable_all()
+            .build()
+            .unwrap()
+    });
+}
+
+/// Keeps the workers of a runtime busy for different times during its shutdown.
+struct SlowDrop;
+
+impl Drop for SlowDrop {
+    fn drop(&mut self) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+fn check_exit(stage: &Stage, runtime: fn() -> Runtime) {
     assert_done(fork(|| {
         runtime().block_on(async {
             let router = connect(stage).await;
@@ -494,7 +514,8 @@ fn an_exit_leaves_nothing_on_the_server(stage: &Stage) {
                     .acquire(format!("job/{number}"))
                     .ttl(Duration::from_secs(30))
                     .await;
-                tokio::spawn(async { (guard, std::future::pending::<()>().await) });
+                let held = (SlowDrop, guard);
+                tokio::spawn(async { (held, std::future::pending::<()>().await) });
             }
             std::mem::forget(router);
         });

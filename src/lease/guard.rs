@@ -501,6 +501,7 @@ impl Drop for Guard {
         }
         if self.attempts > 0 {
             self.leave(clock::now());
+            self.leases.executor.exit_work.on_guard_dropped();
         }
     }
 }

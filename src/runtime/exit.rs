@@ -4,7 +4,7 @@
 //! threads. A guard that is dropped at the end of `main` could then leave its key locked.
 
 use std::cell::RefCell;
-use std::sync::Weak;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, Id};
@@ -34,11 +34,15 @@ type List = Vec<Weak<dyn Flush>>;
 
 /// What one router must flush. Each of its tasks has a handle.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ExitWork(watch::Sender<List>);
+pub(crate) struct ExitWork {
+    list: watch::Sender<List>,
+    /// The application's runtime, once its shutdown has begun.
+    ending: Arc<OnceLock<Id>>,
+}
 
 impl ExitWork {
     pub(crate) fn add(&self, work: Weak<dyn Flush>) {
-        self.0.send_if_modified(|list| {
+        self.list.send_if_modified(|list| {
             list.retain(|it| it.strong_count() > 0);
             list.push(work);
             false
@@ -49,16 +53,28 @@ impl ExitWork {
     /// the last handle.
     pub(crate) fn flush_at_shutdown_of(&self, runtime: &Handle) {
         let flush = FlushOnDrop {
-            list: self.0.subscribe(),
+            list: self.list.subscribe(),
+            ending: Arc::clone(&self.ending),
             runtime: runtime.id(),
             origin: ProcessOrigin::current(),
         };
         runtime.spawn(flush.until_closed());
     }
+
+    /// During the shutdown, makes the current worker wait for the work before it ends. The worker that
+    /// has flushed may be gone already.
+    pub(crate) fn on_guard_dropped(&self) {
+        if let Some(&runtime) = self.ending.get()
+            && Handle::try_current().is_ok_and(|it| it.id() == runtime)
+        {
+            Shutdown::with(runtime, |shutdown| shutdown.add(&self.list.borrow()));
+        }
+    }
 }
 
 struct FlushOnDrop {
     list: watch::Receiver<List>,
+    ending: Arc<OnceLock<Id>>,
     runtime: Id,
     origin: ProcessOrigin,
 }
@@ -78,21 +94,14 @@ impl Drop for FlushOnDrop {
         if !self.has_tasks() {
             return;
         }
+        self.ending.get_or_init(|| self.runtime);
         let work = self.list.borrow().clone();
         work.iter()
             .filter_map(Weak::upgrade)
             .for_each(|it| it.start_flush());
-        let _ = SHUTDOWN.try_with(|shutdown| {
-            let mut shutdown = shutdown.borrow_mut();
-            shutdown.take_if(|it| it.runtime != self.runtime);
-            let shutdown = shutdown.get_or_insert_with(|| Shutdown {
-                runtime: self.runtime,
-                deadline: Instant::now() + EXIT_TIMEOUT,
-                work: List::new(),
-                origin: self.origin.clone(),
-            });
+        Shutdown::with(self.runtime, |shutdown| {
             shutdown.wait_for(&work);
-            shutdown.work.extend(work);
+            shutdown.add(&work);
         });
     }
 }
@@ -106,6 +115,28 @@ struct Shutdown {
 }
 
 impl Shutdown {
+    /// Calls `update` with this thread's record of the shutdown of `runtime`.
+    fn with(runtime: Id, update: impl FnOnce(&mut Self)) {
+        let _ = SHUTDOWN.try_with(|shutdown| {
+            let mut shutdown = shutdown.borrow_mut();
+            shutdown.take_if(|it| it.runtime != runtime);
+            update(shutdown.get_or_insert_with(|| Self {
+                runtime,
+                deadline: Instant::now() + EXIT_TIMEOUT,
+                work: List::new(),
+                origin: ProcessOrigin::current(),
+            }));
+        });
+    }
+
+    fn add(&mut self, work: &List) {
+        for work in work {
+            if !self.work.iter().any(|it| it.ptr_eq(work)) {
+                self.work.push(Weak::clone(work));
+            }
+        }
+    }
+
     fn wait_for(&self, work: &List) {
         for work in work {
             while Instant::now() < self.deadline
