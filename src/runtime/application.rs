@@ -1,10 +1,12 @@
 //! The application's context, carried over to the threads on which ringlock works for it.
 
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Semaphore;
 use tracing::instrument::WithSubscriber;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
 
+use crate::runtime::output;
 use crate::runtime::task::Boxed;
 
 tokio::task_local! {
@@ -45,6 +47,31 @@ impl ApplicationContext {
         match &self.subscriber {
             Some(subscriber) => dispatcher::with_default(subscriber, callback),
             None => callback(),
+        }
+    }
+}
+
+/// The only thread of the application's runtime. Tests often give it a subscriber or a metrics recorder
+/// that no other thread can see.
+pub(crate) struct ApplicationThread(Handle);
+
+impl ApplicationThread {
+    /// Returns `None` outside of ringlock's threads, and for a multi-threaded runtime.
+    pub(crate) fn of_current_task() -> Option<Self> {
+        let runtime = CURRENT.try_with(|it| it.runtime.clone()).ok()??;
+        (output::must_not_block() && runtime.runtime_flavor() == RuntimeFlavor::CurrentThread)
+            .then_some(Self(runtime))
+    }
+
+    /// Calls `report` when the runtime next runs. Drops it if too many are waiting for idle runtimes.
+    pub(crate) fn post(self, report: Box<dyn FnOnce() + Send>) {
+        static ROOM: Semaphore = Semaphore::const_new(4_096);
+
+        if let Ok(room) = ROOM.try_acquire() {
+            self.0.spawn(async move {
+                report();
+                drop(room);
+            });
         }
     }
 }

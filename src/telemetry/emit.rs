@@ -1,7 +1,9 @@
 //! Emits a `tracing` event without letting a subscriber block one of ringlock's threads.
 
+use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Span, dispatcher};
 
+use crate::runtime::application::ApplicationThread;
 use crate::runtime::output;
 
 /// Like `tracing::event!`, with the level and the target first. On ringlock's threads, it copies the
@@ -9,7 +11,9 @@ use crate::runtime::output;
 macro_rules! emit {
     ($level:ident, $target:ident, $($fields:tt)+) => {
         if $crate::runtime::output::must_not_block()
-            && tracing::event_enabled!(target: $target, tracing::Level::$level)
+            && tracing::Level::$level <= tracing::level_filters::LevelFilter::current()
+            && (tracing::event_enabled!(target: $target, tracing::Level::$level)
+                || $crate::telemetry::emit::fallback_thread().is_some())
         {
             emit!(@copy [target: $target, tracing::Level::$level,] $($fields)+)
         } else {
@@ -35,8 +39,17 @@ macro_rules! emit {
 
 pub(super) use emit;
 
+/// If the current task has no subscriber, returns a thread that may have been given one since.
+pub(super) fn fallback_thread() -> Option<ApplicationThread> {
+    dispatcher::get_default(Dispatch::is::<NoSubscriber>)
+        .then(ApplicationThread::of_current_task)?
+}
+
 /// Has another thread call `emit` with the current subscriber and span.
 pub(super) fn in_background(emit: Box<dyn FnOnce() + Send>) {
+    if let Some(thread) = fallback_thread() {
+        return thread.post(emit);
+    }
     let (subscriber, span) = (dispatcher::get_default(Dispatch::clone), Span::current());
     output::write(Box::new(move || {
         dispatcher::with_default(&subscriber, || span.in_scope(emit))

@@ -1,14 +1,16 @@
 //! The reported metrics match the guide.
 //!
-//! Each test runs its routers and their tasks on one thread, with thread-local recorders: the
+//! Each test runs on one thread, with thread-local recorders: the
 //! current exporter, and the last one that supports `metrics` 0.24.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use ringlock::{Error, Init, Loss, MemoryNode, Router, RouterBuilder};
+use ringlock::{Change, Error, Init, Loss, MemoryNode, NodeConfig, Router, RouterBuilder};
 
-use ringlock_test_support::{BRIEF_TTL, KEY, RedisServer, is_waiting, ms, name};
+use ringlock_test_support::{
+    BRIEF_TTL, KEY, RedisServer, TEST_TIMEOUT, is_waiting, ms, name, until_ok,
+};
 
 /// What the recorders have recorded so far.
 struct Record {
@@ -22,19 +24,15 @@ impl Record {
     fn series(&self) -> BTreeMap<String, f64> {
         let mut newest = BTreeMap::new();
         // A background task may report between the two readings.
-        ringlock_test_support::wait_until(
-            ringlock_test_support::TEST_TIMEOUT,
-            "both exporters agree",
-            || {
-                newest = series(&self.newest.render());
-                let previous = series(&self.previous.render());
-                // Each exporter adds a histogram's values up in an order of its own.
-                newest.keys().eq(previous.keys())
-                    && newest
-                        .iter()
-                        .all(|(series, value)| (value - previous[series]).abs() < 1e-9)
-            },
-        );
+        ringlock_test_support::wait_until(TEST_TIMEOUT, "both exporters agree", || {
+            newest = series(&self.newest.render());
+            let previous = series(&self.previous.render());
+            // Each exporter adds a histogram's values up in an order of its own.
+            newest.keys().eq(previous.keys())
+                && newest
+                    .iter()
+                    .all(|(series, value)| (value - previous[series]).abs() < 1e-9)
+        });
         newest
     }
 
@@ -379,5 +377,32 @@ fn a_server_has_its_batches_and_connections_counted() {
             .await
             .unwrap();
         assert_eq!(of_a("ringlock_node_connected"), 0.0);
+    });
+}
+
+#[test]
+fn a_node_that_joins_later_reports_to_the_thread_local_recorders() {
+    recorded(async |record| {
+        let (first, second) = (RedisServer::start(), RedisServer::start());
+        let connect = || {
+            let builder = Router::builder().node("a", first.url()).init(Init::Now);
+            builder.ttl(ms(2_000)).max_ttl(ms(2_000)).connect()
+        };
+        let router = connect().await.unwrap();
+        let rebalancer = connect().await.unwrap().rebalancer();
+        let joins = [Change::Add(NodeConfig::new("b", second.url()))];
+        let plan = rebalancer.plan(joins).await.unwrap();
+        rebalancer.apply(&plan, |_| {}).await.unwrap();
+
+        let keys: Vec<_> = (0..50).map(|index| format!("k{index}")).collect();
+        until_ok(TEST_TIMEOUT, || async {
+            drop(router.acquire_all(&keys).await.unwrap());
+            let requests =
+                record.value("ringlock_node_requests_total{node=\"b\",request=\"acquire\"}");
+            (requests > 0.0)
+                .then_some(())
+                .ok_or("no request to b is counted")
+        })
+        .await;
     });
 }
