@@ -84,7 +84,7 @@ impl Executor {
     #[cfg(feature = "redis")]
     pub(crate) fn for_node(&self, nodes: usize) -> Self {
         let host = match &self.host {
-            Host::Pool(_) if nodes == 1 || !Thread::can_spread() => None,
+            Host::Pool(_) if nodes == 1 => None,
             Host::Pool(_) | Host::Test(..) => Thread::shared().map(Host::Pool).ok(),
             Host::Thread(_) | Host::Application(_) => None,
         };

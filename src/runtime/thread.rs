@@ -33,13 +33,6 @@ impl Thread {
         POOL.get().lock().least_used(Self::start)
     }
 
-    /// Returns whether one router gains from several threads. With few CPUs they would only compete
-    /// with its callers.
-    #[cfg(feature = "redis")]
-    pub(super) fn can_spread() -> bool {
-        POOL.get().lock().0.len() >= 4
-    }
-
     /// Starts a thread that is not shared.
     pub(super) fn start() -> io::Result<Arc<Self>> {
         let (stop, stopped) = oneshot::channel::<()>();
