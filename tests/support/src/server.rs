@@ -246,11 +246,12 @@ impl RedisServer {
     /// The commands that users were denied since the last call. Commands that
     /// every connection tries, and that are optional, do not count.
     pub fn denied(&self) -> Vec<String> {
-        let mut client = self.client();
-        let log = cmd("ACL").arg("LOG").query(&mut client);
-        let entries: Vec<HashMap<String, Value>> = log.expect("ACL LOG");
-        let reset = cmd("ACL").arg("LOG").arg("RESET").exec(&mut client);
-        reset.expect("ACL LOG RESET");
+        // One transaction, so that no entry is added between the two commands.
+        let mut take = redis::pipe();
+        take.atomic().cmd("ACL").arg("LOG");
+        take.cmd("ACL").arg("LOG").arg("RESET").ignore();
+        let log = take.query(&mut self.client());
+        let (entries,): (Vec<HashMap<String, Value>>,) = log.expect("ACL LOG");
         let object = |entry: &HashMap<String, Value>| {
             FromRedisValue::from_redis_value(entry["object"].clone()).expect("its object")
         };
