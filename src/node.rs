@@ -302,7 +302,7 @@ pub struct ReplyTo {
 pub(crate) struct ReplyTimeout {
     /// How long the node may be silent, in milliseconds.
     silence: u32,
-    latest: Instant,
+    pub(crate) latest: Instant,
     /// Whether the caller has set a time limit, which is no earlier than `latest`.
     is_limited: bool,
 }

@@ -23,15 +23,19 @@ const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(1);
 pub struct Probe {
     /// The reply confirms the view as of this time, whichever operation reads it.
     pub sent_at: Instant,
-    /// When the request times out.
+    /// When the request times out if the node is silent.
     pub deadline: Instant,
+    /// When it times out even though the node answers other requests.
+    pub latest: Instant,
 }
 
 impl Probe {
     /// Returns true if an operation can wait for this probe instead of sending its `own`: the
     /// reply will be recent enough for G6, and the wait is no longer.
     pub fn can_replace(self, own: Self, view_lease: Duration) -> bool {
-        own.sent_at < self.sent_at + view_lease / 2 && self.deadline <= own.deadline
+        own.sent_at < self.sent_at + view_lease / 2
+            && self.deadline <= own.deadline
+            && self.latest <= own.latest
     }
 }
 

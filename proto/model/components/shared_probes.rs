@@ -11,9 +11,12 @@ const VIEW_LEASE: u8 = 4;
 const HORIZON: u8 = 7;
 const TRUTHFUL: &str = "a node confirms a view only for a time at which it served the view";
 const USEFUL: &str = "a shared probe is recent enough to confirm the view for every operation";
+const PUNCTUAL: &str = "no operation waits for a probe beyond its own time limit";
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Mutant {
+    /// An operation joins the probe of one that may wait longer for a busy node.
+    LongerProbeJoined,
     /// The reply confirms the view as of the start of the operation that has joined the probe.
     JoinerTimeCounts,
     /// An operation joins a probe of any age.
@@ -27,6 +30,8 @@ pub(crate) struct State {
     left_at: Option<u8>,
     /// When the probe in flight was sent, and when the last operation joined it.
     probe: Option<(u8, u8)>,
+    /// The time limits of that probe and that operation.
+    limits: (u8, u8),
     has_reply: bool,
     confirmations: Confirmations,
 }
@@ -35,7 +40,7 @@ pub(crate) struct State {
 pub(crate) enum Step {
     Tick,
     LeaveView,
-    StartOperation,
+    StartOperation { wait: u8 },
     Reply,
     Receive,
 }
@@ -44,10 +49,11 @@ pub(crate) struct Scenario(Option<Mutant>);
 
 pub(crate) const SHARED_PROBES: Scenario = Scenario(None);
 
-fn probe(tick: u8) -> Probe {
+fn probe(tick: u8, limit: u8) -> Probe {
     Probe {
         sent_at: at(tick),
         deadline: at(tick + 1),
+        latest: at(limit),
     }
 }
 
@@ -60,6 +66,7 @@ impl Model for Scenario {
             tick: 0,
             left_at: None,
             probe: None,
+            limits: (0, 0),
             has_reply: false,
             confirmations: Confirmations::new(1),
         }]
@@ -69,7 +76,8 @@ impl Model for Scenario {
         actions.extend([
             Step::Tick,
             Step::LeaveView,
-            Step::StartOperation,
+            Step::StartOperation { wait: 1 },
+            Step::StartOperation { wait: 3 },
             Step::Reply,
             Step::Receive,
         ]);
@@ -77,17 +85,25 @@ impl Model for Scenario {
 
     fn next_state(&self, state: &State, step: Step) -> Option<State> {
         let (mut next, now) = (state.clone(), state.tick);
-        let joins = |sent| {
+        let joins = |sent, limit| {
+            let shared = if self.0 == Some(Mutant::LongerProbeJoined) {
+                limit
+            } else {
+                state.limits.0
+            };
             self.0 == Some(Mutant::OldProbeJoined)
-                || probe(sent).can_replace(probe(now), span(VIEW_LEASE))
+                || probe(sent, shared).can_replace(probe(now, limit), span(VIEW_LEASE))
         };
         match (step, state.probe) {
             (Step::Tick, _) if now < HORIZON => next.tick += 1,
             (Step::LeaveView, _) => next.left_at = state.left_at.or(Some(now)),
-            (Step::StartOperation, Some((sent, _))) if joins(sent) => {
-                next.probe = Some((sent, now))
+            (Step::StartOperation { wait }, Some((sent, _))) if joins(sent, now + wait) => {
+                (next.probe, next.limits.1) = (Some((sent, now)), now + wait);
             }
-            (Step::StartOperation, _) => (next.probe, next.has_reply) = (Some((now, now)), false),
+            (Step::StartOperation { wait }, _) => {
+                (next.probe, next.has_reply) = (Some((now, now)), false);
+                next.limits = (now + wait, now + wait);
+            }
             (Step::Reply, Some(_)) if state.left_at.is_none() => next.has_reply = true,
             (Step::Receive, Some((sent, joined))) if state.has_reply => {
                 let counted = if self.0 == Some(Mutant::JoinerTimeCounts) {
@@ -115,6 +131,7 @@ impl Model for Scenario {
                     .probe
                     .is_none_or(|(sent, joined)| joined < sent + VIEW_LEASE)
             }),
+            Property::<Self>::always(PUNCTUAL, |_, state| state.limits.0 <= state.limits.1),
             Property::<Self>::sometimes("a later operation joins", |_, state| {
                 state.probe.is_some_and(|(sent, joined)| sent < joined)
             }),
@@ -137,5 +154,6 @@ pub(crate) fn is_caught(mutant: Mutant, mut scenario: Scenario) {
     checker.assert_any_discovery(match mutant {
         Mutant::JoinerTimeCounts => TRUTHFUL,
         Mutant::OldProbeJoined => USEFUL,
+        Mutant::LongerProbeJoined => PUNCTUAL,
     });
 }

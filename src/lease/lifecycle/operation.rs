@@ -175,8 +175,12 @@ impl Operation {
         let sink = Arc::clone(self) as Arc<dyn Sink>;
         let mut reply = ReplyTo::new(sink, ticket(node, step, now > self.t0));
         if step == Step::Probe {
-            let sent_at = now;
-            return at.probe(node, Probe { sent_at, deadline }, reply_timeout, reply);
+            let probe = Probe {
+                sent_at: now,
+                deadline,
+                latest: reply_timeout.latest,
+            };
+            return at.probe(node, probe, reply_timeout, reply);
         }
         let handle = at.handle(node);
         if matches!(request, Request::Swap(_)) {
