@@ -365,6 +365,7 @@ mod shared_probes {
     each_is_caught! { Mutant;
         with_a_probe_dated_by_its_last_operation: JoinerTimeCounts in SHARED_PROBES,
         with_a_probe_of_any_age: OldProbeJoined in SHARED_PROBES,
+        with_a_probe_that_outlasts_its_operation: LongerProbeJoined in SHARED_PROBES,
     }
 }
 
@@ -396,6 +397,7 @@ mod large_calls {
         with_a_large_call_that_is_never_passed: NeverPassed in LARGE_CALL,
         with_a_large_call_that_makes_no_claim: NeverClaims in LARGE_CALL,
         with_a_claim_that_never_ends: EndlessClaim in NESTED_CALLS,
+        with_new_jobs_that_pass_as_early_as_nested_calls: NewJobsPassEarly in NESTED_CALLS,
     }
 }
 

@@ -27,6 +27,7 @@ pub(crate) enum Mutant {
     NeverPassed,
     NeverClaims,
     EndlessClaim,
+    NewJobsPassEarly,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -40,7 +41,7 @@ pub(crate) struct State {
     tick: u32,
     /// The id of the large call, which is always the head.
     head: WaiterId,
-    /// When each stream first saw that id.
+    /// When each stream's router first saw that id.
     noticed: [Option<Instant>; STREAMS],
     streams: [Stream; STREAMS],
     long_hold_ended: Option<u32>,
@@ -51,7 +52,8 @@ pub(crate) struct State {
 }
 
 pub(crate) struct Scenario {
-    /// There is no long holder, but the first stream cannot finish while the second one waits.
+    /// There is no long holder, and the two streams are one job: it takes the second permit while it
+    /// holds the first, and releases both together.
     is_nested: bool,
     mutant: Option<Mutant>,
 }
@@ -95,18 +97,20 @@ impl Scenario {
         if chosen >> LONG_HOLDER & 1 == 1 {
             state.long_hold_ended.get_or_insert(state.tick);
         }
-        for stream in usize::from(self.is_nested && state.free()[1])..STREAMS {
+        for stream in usize::from(self.is_nested)..STREAMS {
             if let Stream::Holding { since } = state.streams[stream]
                 && (chosen >> stream & 1 == 1 || state.tick >= since + MAX_HOLD)
             {
-                state.streams[stream] = Stream::Waiting { since: state.tick };
+                let first = if self.is_nested { 0 } else { stream };
+                state.streams[first..=stream].fill(Stream::Waiting { since: state.tick });
             }
         }
         state.seen.0 = std::array::from_fn(|permit| state.seen.0[permit] || state.free()[permit]);
     }
 
     fn run_small_call(&self, state: &mut State, stream: usize) {
-        if !state.free()[stream] {
+        let is_nested = self.is_nested && stream == 1;
+        if !state.free()[stream] || is_nested && state.free()[0] {
             return;
         }
         let (mut policy, now) = (
@@ -119,8 +123,9 @@ impl Scenario {
             head: state.head,
         }));
         policy.on_larger_head(Drain {
-            since: *state.noticed[stream].get_or_insert(now),
+            since: *state.noticed[if self.is_nested { 0 } else { stream }].get_or_insert(now),
             hold: Duration::ZERO,
+            is_holding: is_nested || self.mutant == Some(Mutant::NewJobsPassEarly),
             wait: Duration::MAX,
         });
         if policy.may_pass(now) && self.mutant != Some(Mutant::NeverPassed) {
@@ -178,7 +183,10 @@ impl Model for Scenario {
             ..state.clone()
         };
         self.finish_holds(&mut next, chosen);
-        (0..STREAMS).for_each(|stream| self.run_small_call(&mut next, stream));
+        // In this order, a job asks for its second permit one tick after it got the first.
+        (0..STREAMS)
+            .rev()
+            .for_each(|stream| self.run_small_call(&mut next, stream));
         self.run_large_call(&mut next);
         Some(next)
     }
@@ -196,10 +204,10 @@ impl Model for Scenario {
                 )
             }),
             Property::<Self>::always(NOT_STARVED, |scenario, state| {
-                scenario.is_nested
-                    || state
-                        .long_hold_ended
-                        .is_none_or(|end| state.tick <= end + 3 * MAX_HOLD)
+                let holds = if scenario.is_nested { 8 } else { 3 };
+                state
+                    .long_hold_ended
+                    .is_none_or(|end| state.tick <= end + holds * MAX_HOLD)
             }),
             Property::<Self>::sometimes("it is served after it was passed", |_, state| {
                 state.is_served && !state.claim.time.is_zero()
@@ -223,6 +231,6 @@ pub(crate) fn is_caught(mutant: Mutant, mut scenario: Scenario) {
         .join()
         .assert_any_discovery(match mutant {
             Mutant::NeverPassed | Mutant::EndlessClaim => NOT_BLOCKED,
-            Mutant::NeverClaims => NOT_STARVED,
+            Mutant::NeverClaims | Mutant::NewJobsPassEarly => NOT_STARVED,
         });
 }

@@ -55,6 +55,8 @@ pub struct Drain {
     pub since: Instant,
     /// Its own longest recent hold of these permits.
     pub hold: Duration,
+    /// Whether it holds one of these permits. That holder may be the caller that waits for another.
+    pub is_holding: bool,
     /// How long its callers usually wait. The drain ends before they would give up.
     pub wait: Duration,
 }
@@ -198,9 +200,15 @@ impl WaitPolicy {
     /// Returns when holds like those of this process have ended, and `claim` has passed.
     fn drained_at(&self, claim: Duration) -> Instant {
         let drain = self.drain.filter(|_| self.is_behind_larger_call());
-        drain.map_or(Instant::MAX, |Drain { since, hold, wait }| {
-            let time = 2 * head_timeout(self.head()) + claim.max(hold * 3 / 2);
-            since + time.min(wait.saturating_sub(MAX_RACE_TIME))
+        drain.map_or(Instant::MAX, |drain| {
+            // Nested calls pass first, so that their jobs end before new ones start.
+            let after_nested = if drain.is_holding {
+                Duration::ZERO
+            } else {
+                claim
+            };
+            let time = 2 * head_timeout(self.head()) + claim.max(drain.hold * 3 / 2) + after_nested;
+            drain.since + time.min(drain.wait.saturating_sub(MAX_RACE_TIME))
         })
     }
 
@@ -305,7 +313,7 @@ impl Claim {
         let millis = (turnover * 3 / 2 + head_timeout(own)).as_millis() as u64;
         // The times that an id can express.
         self.time = Duration::from_millis(millis.next_power_of_two() - 1);
-        self.ends_at = now + 2 * head_timeout(own) + self.time;
+        self.ends_at = now + 2 * head_timeout(own) + 2 * self.time;
         true
     }
 }

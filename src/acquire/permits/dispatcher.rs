@@ -207,6 +207,7 @@ impl<'a> Dispatcher<'a> {
             drain: Box::new(move |head| Drain {
                 since: history.first_seen(head),
                 hold: history.longest_hold(&semaphore),
+                is_holding: history.is_holding(&semaphore),
                 wait,
             }),
             local_queues: Arc::clone(&self.open.semaphores.local_queues) as _,

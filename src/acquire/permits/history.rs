@@ -74,6 +74,13 @@ impl History {
             .map_or(Duration::ZERO, Holds::estimate)
     }
 
+    pub(super) fn is_holding(&self, semaphore: &Key) -> bool {
+        let holds = self.holds.lock();
+        holds
+            .get(&xxh3_64(semaphore.as_bytes()))
+            .is_some_and(|it| it.running > 0)
+    }
+
     pub(super) fn first_seen(&self, head: WaiterId) -> Instant {
         let (mut heads, now) = (self.heads.lock(), clock::now());
         if let Some(&(_, since)) = heads.iter().rfind(|(id, _)| *id == head) {

@@ -274,3 +274,30 @@ async fn a_caller_that_is_not_polled_keeps_no_permit() {
     sleep(ms(20_000)).await;
     assert_eq!(unpolled.await.unwrap().loss(), None);
 }
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn streams_of_nested_calls_do_not_starve_a_large_one() {
+    for (nodes, routers) in [(1, 1), (1, 4), (3, 4)] {
+        let (cluster, mut streams) = (Cluster::start(Arm::Memory, nodes), JoinSet::new());
+        let connect = async || {
+            let builder = cluster.builder().replicas(nodes).permits(KEY, 10);
+            builder.connect().await.unwrap().permits(KEY)
+        };
+        for _ in 0..routers {
+            let permits = connect().await;
+            streams.spawn(async move {
+                loop {
+                    let _outer = permits.acquire().await.unwrap();
+                    sleep(HOLD).await;
+                    let _nested = permits.acquire().await.unwrap();
+                    sleep(HOLD).await;
+                }
+            });
+            sleep(HOLD / 2).await;
+        }
+        let all = connect().await.acquire().weight(10).wait(50 * HOLD).await;
+        assert!(all.is_ok(), "{nodes} nodes, {routers} routers");
+        assert!(streams.try_join_next().is_none(), "a small call failed");
+    }
+}
