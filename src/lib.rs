@@ -97,6 +97,8 @@ pub use ringlock_proto::lease::{Fence, Holder, IntoKey, Key};
 #[doc(inline)]
 pub use ringlock_proto::time::Instant;
 pub use router::{Route, Router, RouterBuilder};
+#[doc(hidden)]
+pub use runtime::thread::shared_runtimes;
 #[cfg(feature = "metrics")]
 pub use telemetry::histogram_buckets;
 pub use telemetry::{HotKey, Stats};

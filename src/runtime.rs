@@ -12,7 +12,7 @@ pub(crate) mod random;
 pub(crate) mod shrink;
 pub(crate) mod stripes;
 pub(crate) mod task;
-mod thread;
+pub(crate) mod thread;
 #[cfg_attr(
     not(feature = "redis"),
     allow(dead_code, reason = "only connections to servers have batches")

@@ -17,6 +17,9 @@ use crate::runtime::output;
 /// There is one shared thread for each CPU, up to this number.
 const MAX_THREADS: usize = 16;
 
+/// Even on few CPUs, a router's renewals should not take turns with one of three busy connections.
+const MIN_THREADS: usize = 4;
+
 static POOL: PerProcess<Mutex<Pool>> = PerProcess::new();
 
 /// A handle to a thread, which ends when the handle is dropped.
@@ -72,6 +75,18 @@ impl Drop for Thread {
     }
 }
 
+/// Returns the runtimes of the shared threads, so that a fault test can measure their stalls.
+pub fn shared_runtimes() -> Vec<Handle> {
+    let threads: Vec<_> = POOL
+        .get()
+        .lock()
+        .0
+        .iter()
+        .filter_map(Weak::upgrade)
+        .collect();
+    threads.iter().map(|it| it.runtime.clone()).collect()
+}
+
 /// One slot for each thread that may run.
 struct Pool(Vec<Weak<Thread>>);
 
@@ -84,7 +99,7 @@ impl Default for Pool {
 
 impl Pool {
     fn for_cpus(cpus: usize) -> Self {
-        let threads = cpus.clamp(1, MAX_THREADS);
+        let threads = cpus.clamp(MIN_THREADS, MAX_THREADS);
         Self((0..threads).map(|_| Weak::new()).collect())
     }
 
@@ -114,7 +129,7 @@ mod tests {
 
     #[test]
     fn users_are_spread_evenly_over_a_bounded_number_of_threads() {
-        for (cpus, threads) in [(1, 1), (2, 2), (8, 8), (256, MAX_THREADS)] {
+        for (cpus, threads) in [(1, MIN_THREADS), (8, 8), (256, MAX_THREADS)] {
             let mut pool = Pool::for_cpus(cpus);
             let users: Vec<_> = (0..64)
                 .map(|_| pool.least_used(Thread::start).unwrap())

@@ -42,7 +42,7 @@ const SCENES: [(&str, &str, usize, usize, Load); 12] = [
     ("quorum-256", "locks/s", 3, 5, Load::Scope { tasks: 256 }),
     ("wait", "µs", 1, 5, Load::Wait),
     ("idle", "wake-ups/s", 1, 1, Load::Idle),
-    ("leases", "leases kept", 3, 1, Load::Leases),
+    ("leases", "leases kept", 3, 3, Load::Leases),
     (
         "permits-1",
         "% in use",
