@@ -605,10 +605,11 @@ impl Config {
     pub const KEY_PREFIX_REMEDY: &str = "if the cluster's prefix is the wrong one, for example because other lock clients share your keys, follow \"Changing the key prefix\" in the guide's Migration page; otherwise configure the cluster's prefix";
 
     /// Returns true if the cluster's key prefix replaces the configured one (C12). Earlier releases
-    /// ignored a prefix in a URL, so applying it could move an upgraded service to other keys.
+    /// ignored a prefix in a URL, so applying it could move an upgraded service to other keys. An
+    /// empty one is applied anyway: its only purpose is to exclude other lock clients.
     pub fn adopts_key_prefix(&self) -> bool {
         self.router.key_prefix == RouterConfig::default().key_prefix
-            || self.has_key_prefix_from_url()
+            || self.has_key_prefix_from_url() && !self.router.key_prefix.is_empty()
     }
 
     /// Returns true if a URL parameter has set the key prefix.

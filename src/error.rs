@@ -413,6 +413,16 @@ fn gave_up(
         }
         _ => 0,
     };
+    // The alternate form includes `last`, which names the key.
+    if !f.alternate()
+        && let Error::Contended { key, .. }
+        | Error::Exhausted { key, .. }
+        | Error::NoQuorum { key, .. }
+        | Error::Unconfirmed { key, .. }
+        | Error::TooSlow { key, .. } = last
+    {
+        write!(f, "{key}: ")?;
+    }
     match (*attempts, ahead) {
         _ if matches!(last, Error::NotReady { .. }) => {
             write!(f, "gave up after {:?}", whole_millis(*waited))?
@@ -723,7 +733,7 @@ mod tests {
             .into_iter()
             .find(|(error, _)| matches!(error, Error::TimedOut { .. }));
         let (error, _) = timed_out.unwrap();
-        assert_eq!(error.to_string(), "gave up after 3 attempts in 2s");
+        assert_eq!(error.to_string(), "k: gave up after 3 attempts in 2s");
         let whole = "gave up after 3 attempts in 2s: k is held by another holder";
         assert_eq!(format!("{error:#}"), whole);
     }

@@ -263,6 +263,12 @@ pub trait Node: fmt::Debug + Send + Sync {
         Box::pin(async { Reached::Nothing })
     }
 
+    /// Returns a second node for the server that the address now leads to.
+    #[doc(hidden)]
+    fn connect_again(&self) -> Option<Arc<dyn Node>> {
+        None
+    }
+
     /// Returns how long the node may take to answer a membership request.
     fn step_timeout(&self) -> Duration {
         MIN_STEP_TIMEOUT

@@ -28,8 +28,8 @@ use crate::scenarios::deployments::{
     DEMOTED_UNSEEN, DURABLE, EMPTY_MEMBER_OF_TWO, FAILBACK, FAILED_CHECK, FAILOVER,
     FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START, LARGER_FILE,
     NEVER_STOPPED, OLD_SNAPSHOT, ONE_URL, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL,
-    SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STALLED_LEADER, STOPPED_LATE,
-    UNANNOUNCED,
+    SHORT_LIVES, SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STALLED_LEADER,
+    STOPPED_LATE, UNANNOUNCED,
 };
 use crate::scenarios::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::scenarios::grace::{GRACE, GRACE_OF_THREE};
@@ -259,6 +259,7 @@ each_is_caught! { Mutant;
     with_a_step_that_was_seen_before_the_restart: SeenStepIgnored in STEPPED,
     without_an_exclusion: NoExclusion in FAILOVER,
     with_an_exclusion_that_few_serve: ExclusionUnserved in FAILOVER,
+    with_credit_for_the_time_before_the_exclusion: WholeQuarantineCredited in SHORT_LIVES,
     without_the_view_lease_after_an_exclusion: NoViewLeaseAfterExclusion in FAILOVER_CONFIRMED,
     without_the_view_lease_in_a_restart: NoViewLeaseInRestart in FAILOVER_AND_LOSS,
     without_the_view_lease_in_a_first_start: NoViewLeaseInFirstStart in REPLACED_AND_FORGOTTEN,
@@ -428,6 +429,8 @@ mod address_checks {
         with_use_ignored: UseIgnored in DEFAULTS,
         without_confirmation: NoConfirmation in DEFAULTS,
         with_a_failed_check_leaving: FailureLeaves in DEFAULTS,
+        with_a_former_primary_left_serving: FailbackUnchecked in DEFAULTS,
+        with_another_member_stopped: AnyEarlierViewStopped in DEFAULTS,
     }
 }
 

@@ -13,8 +13,8 @@ use std::path::PathBuf;
 
 pub(crate) use self::authority::{Endpoint, Login};
 use self::authority::{decoded, endpoint, login, split_login};
-use self::query::{Fields, check_protocol, is_word};
-pub(crate) use self::query::{asks_for_tls, ignored_fields};
+use self::query::{Fields, check_database, check_protocol, is_word};
+pub(crate) use self::query::{asks_for_tls, ignored_fields, may_concern_safety};
 use self::socket::{printed, socket_path};
 
 /// The default port of a server.
@@ -116,12 +116,14 @@ impl NodeUrl {
         if rest.chars().any(char::is_control) {
             return Err("has a control character: percent-encode it, for example as %0A".into());
         }
-        match (is_tls, kind) {
+        let url = match (is_tls, kind) {
             (None, _) => Self::socket(rest),
             (Some(is_tls), Kind::Server) => Self::host(rest, is_tls),
             (Some(is_tls), Kind::Service) => Self::service(rest, is_tls),
             (Some(is_tls), Kind::Slot) => Self::slot(rest, is_tls),
-        }
+        }?;
+        check_database(rest, url.database)?;
+        Ok(url)
     }
 
     fn host(rest: &str, is_tls: bool) -> Result<Self, String> {

@@ -187,6 +187,7 @@ impl Config {
         let time = |name| Some(format!("{:?}", parse_duration(settings.text(name)?).ok()?));
         let prefix = settings
             .text("key_prefix")
+            .filter(|_| self.adopts_key_prefix())
             .map(|it| format!("\"{}\"", encode_key_prefix(it)));
         let default = RouterConfig::default().key_prefix;
         let served_prefix = format!("\"{}\"", served.key_prefix().unwrap_or(&default));
@@ -231,13 +232,44 @@ impl Config {
         overridden.chain(invalid).chain(skips_wait).collect()
     }
 
-    /// Returns how to set [`Init::Now`](crate::Init::Now) where this configuration comes from.
-    pub(crate) fn how_to_init_now(&self) -> &'static str {
-        match self.url_settings {
-            Some(_) => "the URL parameter init=now",
-            None if self.origin.file().is_some() => "init = \"now\" under [router]",
-            None => "Init::Now, by RouterBuilder::init",
+    /// Returns `topology` with the settings that the URLs have.
+    pub fn with_url_settings(&self, mut topology: Topology) -> Topology {
+        let own = self.layout();
+        for name in self.url_settings.iter().flat_map(|it| it.values.keys()) {
+            match &**name {
+                "replicas" => topology.replicas = own.replicas,
+                "max_ttl" => topology.max_ttl_ms = own.max_ttl_ms,
+                "view_lease" => topology.view_lease_ms = own.view_lease_ms,
+                "on_data_loss" => topology = topology.with_on_data_loss(own.on_data_loss()),
+                _ => {}
+            }
         }
+        topology
+    }
+
+    /// The advice for applying `on_data_loss = "continue"` to a server that already has a cluster.
+    pub const THROWAWAY_REMEDY: &str = "a server that already has a cluster keeps its stored setting, so use another database there, or flush that one if its data is disposable";
+
+    /// Returns how to avoid the wait of a first start, in the terms of this configuration's source.
+    pub(crate) fn how_to_skip_waits(&self) -> String {
+        let (once, always) = match self.url_settings {
+            Some(_) => (
+                "the URL parameter init=now",
+                "the URL parameter on_data_loss=continue",
+            ),
+            None if self.origin.file().is_some() => (
+                "init = \"now\" under [router]",
+                "on_data_loss = \"continue\" under [router]",
+            ),
+            None => (
+                "Init::Now, by RouterBuilder::init",
+                "RouterBuilder::on_data_loss(OnDataLoss::Continue)",
+            ),
+        };
+        format!(
+            "if this cluster has never granted a lock, skip the wait with `ringlock init --now`, or use {once} for this one start; with throwaway servers in development or CI, {always} skips every such wait ({})",
+            Self::THROWAWAY_REMEDY
+        )
     }
 }
 

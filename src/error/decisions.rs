@@ -41,7 +41,7 @@ impl From<Refusal> for Error {
                     .map(|it| format!("{} ({})", it.name, it.address))
                     .collect();
                 needs_bootstrap(&format!(
-                    "no node is serving, and the stored view lists different nodes than the configuration: {}; if those are the current nodes, configure them; if the servers have loaded an old snapshot, empty them, and see `ringlock raise-fences --help`",
+                    "no node is serving, and the stored view lists different nodes than the configuration: {}; if those are the current nodes, configure them; if the servers have loaded an old snapshot, delete ringlock's state there, and see `ringlock raise-fences --help`",
                     members.join(", ")
                 ))
             }

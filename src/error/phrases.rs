@@ -72,7 +72,7 @@ impl fmt::Display for Reached {
         f.write_str(match self.0 {
             0 => "no node of the cluster can be reached",
             _ => {
-                "too few nodes serve a view, and a bootstrap needs all of them: start those that cannot be reached, or see `ringlock status`"
+                "too few nodes serve a view, and a bootstrap needs all of them: `ringlock status` shows how to bring them back"
             }
         })
     }

@@ -35,7 +35,7 @@ use crate::config::{Config, NodeConfig, OnDataLoss};
 use crate::error::Error;
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
-use crate::proto::membership::address_check::Reached;
+use crate::proto::membership::address_check::{MIN_CHECK_INTERVAL, Reached};
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
@@ -161,8 +161,8 @@ impl RedisNode {
         answer.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))
     }
 
-    /// Replaces the connection as soon as the address leads to another server. A former primary
-    /// keeps its connections for some seconds after a failover. Never completes.
+    /// Replaces the connection of a sealed node as soon as the address leads to another server, because a
+    /// former primary keeps its connections. Never completes.
     async fn follow_failovers(&self) {
         while self.address.is_located() {
             clock::sleep_until(clock::now() + FAILOVER_POLL_INTERVAL).await;
@@ -173,7 +173,14 @@ impl RedisNode {
                 self.pipeline.replace_connection(asked_at);
             }
         }
-        std::future::pending().await
+        loop {
+            clock::sleep_until(clock::now() + MIN_CHECK_INTERVAL).await;
+            let asked_at = clock::now();
+            // C16: a sealed server grants nothing, so it is left without a confirmation.
+            if matches!(self.check_address().await, Reached::Other(_)) {
+                self.pipeline.replace_connection(asked_at);
+            }
+        }
     }
 }
 
@@ -381,6 +388,18 @@ impl Node for RedisNode {
             }
             Reached::Same
         })
+    }
+
+    fn connect_again(&self) -> Option<Arc<dyn Node>> {
+        let (address, mut options) = (Arc::clone(&self.address), self.options.clone());
+        // C9: the promise is about another server.
+        options.durable = false;
+        Some(Arc::new(Self::start(
+            &self.address(),
+            address,
+            options,
+            self.executor.clone(),
+        )))
     }
 
     fn address(&self) -> String {

@@ -174,7 +174,7 @@ fn too_few_votes(voted: usize, needed: usize, causes: &[NodeCause]) -> String {
         );
     }
     if needed == 1 {
-        return "nothing was sealed: a seal needs other nodes that keep serving. Restart the server without one, which pauses locking for max_ttl unless the node has `durable = true`".into();
+        return "nothing was sealed: a seal needs other nodes that keep serving. Restart the server with its data (SHUTDOWN SAVE) and no seal, which pauses locking for max_ttl unless the node has `durable = true`".into();
     }
     format!(
         "nothing was sealed: a majority of the nodes ({needed}) must keep serving, and {voted} would. Seal a minority of the nodes at a time; all nodes on one Redis Cluster primary are sealed together. A cluster of two nodes restarts without a seal, which pauses locking for max_ttl unless they have `durable = true`"

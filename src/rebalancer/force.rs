@@ -145,7 +145,7 @@ impl Rebalancer {
     /// unreachable.
     ///
     /// The caller must guarantee that no abandoned node ever serves a client again with its current
-    /// data: destroy each server, or wipe it before it restarts. Otherwise two clients may hold the
+    /// state: keep it stopped, or delete ringlock's keys first. Otherwise two clients may hold the
     /// same lock, and fencing tokens may decrease. The remaining nodes grant nothing until all
     /// leases have expired: see [`force_outlook`](Self::force_outlook).
     ///

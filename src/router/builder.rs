@@ -34,6 +34,7 @@ pub struct RouterBuilder {
     remembered: Option<View>,
     patience: Duration,
     uses_current_runtime: bool,
+    is_for_management: bool,
     /// The executor of a blocking router.
     executor: Option<Executor>,
 }
@@ -145,6 +146,14 @@ impl RouterBuilder {
         self
     }
 
+    /// Sets the prefix of the keys that hold the cluster's own state, by default `ringlock`. Clusters
+    /// that share a database each need their own namespace and their own
+    /// [`key_prefix`](Self::key_prefix).
+    pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
+        self.config.router.namespace = namespace.into();
+        self
+    }
+
     /// Sets how long the process may keep a released lease for reuse by its next caller. See the
     /// guide's section on [retained leases](crate::guide::performance#retained-leases).
     pub fn retain(mut self, time: Duration) -> Self {
@@ -240,6 +249,13 @@ impl RouterBuilder {
         self
     }
 
+    /// Makes the connect leave the cluster's view as it is, so that a plan for that view stays valid.
+    #[doc(hidden)]
+    pub fn for_management(mut self) -> Self {
+        self.is_for_management = true;
+        self
+    }
+
     /// Connects to the cluster; see [`Router::connect`].
     ///
     /// # Errors
@@ -281,6 +297,7 @@ impl RouterBuilder {
             remembered,
             patience,
             uses_current_runtime,
+            is_for_management,
             executor,
         } = self;
         let names = config.nodes.iter().map(|node| node.name.as_str());
@@ -314,7 +331,8 @@ impl RouterBuilder {
         known.is_unused |= is_embedded;
         let options = ConnectOptions {
             timeout: config.router.connect_timeout.max(patience),
-            listener: listener.with_init_advice(config.how_to_init_now()),
+            listener: listener.with_init_advice(config.how_to_skip_waits()),
+            readmits: !is_for_management && !known.is_for_force,
         };
         let (connector, leases) =
             Connector::new(config, configured, known, options, registry, executor)?;

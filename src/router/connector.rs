@@ -106,6 +106,15 @@ impl Connector {
         reconciler::start(&leases.membership, &leases.executor);
         let in_effect = config.router.clone().key_prefix(registry.key_prefix());
         leases.set_connected(in_effect.reserved_keys());
+        let nodes = leases.nodes();
+        drop(leases);
+        let is_out = |name| seeds.status(name).is_some_and(|it| it.served().is_none());
+        if options.readmits
+            && seeds.can_vote(&nodes.view)
+            && nodes.view.members().any(|it| is_out(&it.name))
+        {
+            reconciler::take_due_steps(&nodes).await;
+        }
         Ok(())
     }
 

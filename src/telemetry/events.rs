@@ -107,6 +107,14 @@ pub(crate) fn fields_ignored(address: &dyn fmt::Display, fields: &[&str]) {
             "warning: the parameter {name} of {address} is ignored: check its spelling, or set it under [router] or in the builder"
         )));
     }
+    for name in fields
+        .iter()
+        .filter(|it| crate::config::node_url::may_concern_safety(it))
+    {
+        notice::print_without_subscriber(&Plain(format_args!(
+            "warning: the parameter {name} of {address} is ignored: select TLS and the database as in rediss://host/3, and configure certificates under [tls]"
+        )));
+    }
 }
 
 /// An operator's assertion cannot be true.
@@ -218,6 +226,13 @@ pub(crate) fn address_moved(node: &str) {
     emit!(WARN, NODE, event = "address_moved", node = %Plain(node), "the node's address leads to a new primary: leaving the old one");
 }
 
+/// A node's address leads to a former primary that serves an old view.
+pub(crate) fn address_returned(node: &str) {
+    const TEXT: &str = "its address leads back to a former primary, which is now being stopped from granting locks; until those have expired, a key can have two holders: demote an old primary before its address returns";
+    emit!(WARN, NODE, event = "address_returned", node = %Plain(node), "{TEXT}");
+    notice::print_without_subscriber(&Plain(format_args!("warning: node {node}: {TEXT}")));
+}
+
 /// Nodes are readmitted.
 pub(crate) fn readmitted(view: ViewId) {
     emit!(INFO, NODE, event = "readmitted", %view, "nodes that lost their data are readmitted");
@@ -292,12 +307,17 @@ pub(crate) fn first_start_failed(error: &Error) {
     emit!(ERROR, VIEW, event = "first_start_failed", error = %Plain(error), "bootstrap failed");
 }
 
-const LOST: &str = "a restart or failover may have lost locks: the cluster will be bootstrapped once all earlier locks have expired";
-
 /// Half or more of the nodes lost their data, and all answer.
-pub(crate) fn majority_lost(view: ViewId) {
-    emit!(ERROR, VIEW, event = "majority_lost", %view, "{LOST}");
-    notice::print_without_subscriber(&LOST);
+pub(crate) fn majority_lost(view: ViewId, waits: bool) {
+    const LOST: &str =
+        "a restart or failover may have lost locks: the cluster will be bootstrapped";
+    let when = if waits {
+        "once all earlier locks have expired"
+    } else {
+        "at once"
+    };
+    emit!(ERROR, VIEW, event = "majority_lost", %view, "{LOST} {when}");
+    notice::print_without_subscriber(&format_args!("{LOST} {when}"));
 }
 
 /// A change brought a node that refuses this router's user.
@@ -358,8 +378,9 @@ pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
 /// cluster waits.
 pub(crate) fn would_continue(view: ViewId) {
     const TEXT: &str = "the cluster has on_data_loss = \"wait\", and that applies; but if its servers lose their data, this process recreates it with \"continue\" at once, and a key can have two holders: remove the setting here, or run `ringlock plan on-data-loss continue`";
-    emit!(WARN, VIEW, event = "would_continue", %view, "{TEXT}");
-    notice::print_without_subscriber(&format_args!("warning: {TEXT}"));
+    const THROWAWAY: &str = "on a throwaway server, use another database instead, or flush this one if its data is disposable";
+    emit!(WARN, VIEW, event = "would_continue", %view, "{TEXT}; {THROWAWAY}");
+    notice::print_without_subscriber(&format_args!("warning: {TEXT}; {THROWAWAY}"));
 }
 
 /// A process that may create a cluster would create it with another key prefix.

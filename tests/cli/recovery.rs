@@ -1,5 +1,6 @@
 //! Servers that lose data, refuse requests or return with an old state, and the commands that help.
 
+mod application_data;
 mod failed_bootstraps;
 mod failover;
 mod force;
@@ -12,5 +13,6 @@ mod readmit;
 pub(crate) mod refusing_servers;
 mod reused_servers;
 mod server_identity;
+mod short_jobs;
 mod snapshots;
 mod split_brain;

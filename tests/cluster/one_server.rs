@@ -345,3 +345,22 @@ async fn a_server_that_can_evict_is_not_forced_to_waiting() {
     let error = force.await.unwrap_err();
     assert!(format!("{error:#}").contains("can evict"), "{error:#}");
 }
+
+#[tokio::test]
+async fn clusters_with_their_own_namespaces_share_a_database() {
+    let (server, mut guards) = (RedisServer::start(), Vec::new());
+    for name in ["one", "two"] {
+        let builder = Router::builder()
+            .node("a", server.admin_url())
+            .init(ringlock::Init::Now);
+        let router = builder
+            .namespace(name)
+            .key_prefix(format!("{name}:"))
+            .connect()
+            .await
+            .unwrap();
+        guards.push(router.try_acquire("k").await.unwrap());
+        let view = redis::Cmd::get(format!("{name}!id")).query::<String>(&mut server.client());
+        assert_eq!(view.unwrap(), router.view().id().to_string());
+    }
+}

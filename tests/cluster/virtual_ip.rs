@@ -18,6 +18,11 @@ struct Pair {
 impl Pair {
     /// Starts both servers, and connects a router that the replica has caught up with.
     async fn start() -> (Self, Router) {
+        Self::start_with(&[]).await
+    }
+
+    /// Like [`Self::start`], with `others` as further nodes.
+    async fn start_with(others: &[RedisServer]) -> (Self, Router) {
         let primary = RedisServer::start_on_tcp(&["--repl-diskless-sync-delay", "0"]);
         let port = primary.1.to_string();
         let replica = RedisServer::start_on_tcp(&["--replicaof", "127.0.0.1", &port]);
@@ -29,7 +34,10 @@ impl Pair {
             proxy,
         };
         pair.await_replication("started").await;
-        let router = Router::connect(pair.url()).await.unwrap();
+        let urls = others
+            .iter()
+            .fold(pair.url(), |urls, it| format!("{urls},{}", it.admin_url()));
+        let router = Router::connect(urls).await.unwrap();
         pair.await_replication("connected").await;
         (pair, router)
     }
@@ -134,4 +142,53 @@ async fn a_process_that_starts_during_a_failover_waits() {
     assert!(is_waiting(&mut connect).await);
     pair.promote();
     drop(connect.await.unwrap().unwrap().acquire(KEY).await.unwrap());
+}
+
+#[tokio::test]
+async fn a_former_primary_is_stopped_when_the_address_returns_to_it() {
+    let (pair, router) = Pair::start().await;
+    router.shutdown().await;
+    pair.promote();
+    pair.point_at(1);
+    let router = Router::connect(pair.url()).await.unwrap();
+    let old = router.acquire(KEY).keep_alive().await.unwrap();
+    let serves = || {
+        redis::Cmd::exists("ringlock!id")
+            .query::<bool>(&mut pair.servers[0].0.client())
+            .unwrap()
+    };
+    assert!(serves());
+    pair.point_at(0);
+    eventually(TEST_TIMEOUT, "the former primary is stopped", || !serves()).await;
+    let newcomer = Router::connect(pair.url()).await.unwrap();
+    let new = newcomer.acquire(KEY).await.unwrap();
+    assert!(old.remaining().is_zero(), "the key has two holders");
+    assert!(new.fence() > old.fence());
+}
+
+#[tokio::test]
+async fn a_sealed_node_is_followed_to_its_replica_while_the_old_primary_runs() {
+    let others = [RedisServer::start(), RedisServer::start()];
+    let (pair, router) = Pair::start_with(&others).await;
+    let name = pair.proxy.address().to_string();
+    let mut keys = (0..).map(|number| format!("k{number}"));
+    let key = keys
+        .find(|key| *router.route(key).unwrap().replicas[0] == name)
+        .unwrap();
+    let lease = router.acquire(&key).ttl(MAX_TTL).await.unwrap();
+    router.rebalancer().seal([name], |_| {}).await.unwrap();
+    lease.extend().await.unwrap_err();
+    pair.await_replication("sealed").await;
+    // At the usual interval, this many checks would outlast the lease.
+    for _ in 0..8 {
+        pair.await_connection_to(0).await;
+    }
+    let sealed = router.view().id();
+    pair.promote();
+    pair.point_at(1);
+    eventually(TEST_TIMEOUT, "the replica is admitted", || {
+        router.view().id() != sealed
+    })
+    .await;
+    lease.extend().await.unwrap();
 }

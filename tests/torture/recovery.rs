@@ -114,5 +114,17 @@ fn check(scenario: &Scenario, journal: &Journal) -> Result<Duration, String> {
     let _holder = (scenario.layout.has_router).then(|| Holder::start(cluster.config()));
     faults::inject(&mut cluster, scenario)?;
     journal.record("the faults have stopped");
-    operator::recover(&cluster, scenario)
+    let nodes = cluster.configured_nodes();
+    for node in &nodes {
+        cluster.query::<()>(node, &redis::Cmd::set("balance", 1));
+    }
+    let time = operator::recover(&cluster, scenario)?;
+    let is_erased =
+        |node: &&String| cluster.query(node, &redis::Cmd::exists("balance")) == Some(false);
+    match nodes.iter().find(is_erased) {
+        Some(node) => Err(format!(
+            "the advice has erased the application's data on {node}"
+        )),
+        None => Ok(time),
+    }
 }

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use ringlock_proto::membership::address_check::{
-    AddressAction, AddressHistory, Reached, check_interval,
+    AddressAction, AddressHistory, Reached, check_interval, is_former_primary,
 };
 use ringlock_proto::membership::quarantine_record::{QuarantineRecord, Requirements};
+use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::NodeStatus;
 
 use crate::engine::cluster::ONE_NODE;
@@ -22,6 +23,10 @@ pub(crate) enum Mutant {
     NoConfirmation,
     /// A failed check counts as a failover.
     FailureLeaves,
+    /// A former primary that serves again is ignored.
+    FailbackUnchecked,
+    /// Every server with an earlier view is taken for the former primary.
+    AnyEarlierViewStopped,
 }
 
 pub(crate) const DEFAULTS: Plan = Plan {
@@ -69,7 +74,7 @@ fn holds(mutant: Option<Mutant>, plan: Plan) -> bool {
             let leaves = match history.record(&view, reached.clone()) {
                 AddressAction::Leave => true,
                 AddressAction::Confirm => mutant == Some(Mutant::NoConfirmation),
-                AddressAction::Stay => {
+                AddressAction::Stay | AddressAction::StopOther => {
                     mutant == Some(Mutant::FailureLeaves) && matches!(reached, Reached::Nothing)
                 }
             };
@@ -83,8 +88,42 @@ fn holds(mutant: Option<Mutant>, plan: Plan) -> bool {
     (0..3_u32.pow(CHECKS)).all(|results| (0..20).all(|second| is_timely(results, span(second))))
 }
 
+/// The first of three nodes has a new server. Returns true if the router stops that node's former
+/// primary and nothing else, whichever address leads to whichever server of the earlier view.
+fn stops_only_the_former_primary(mutant: Option<Mutant>, plan: Plan) -> bool {
+    let earlier = earlier_view_of(Plan {
+        nodes: (0, 3),
+        ..plan
+    });
+    let mut nonces = earlier.nonces();
+    nonces.insert(name(0).into(), "successor".into());
+    let view = View::stable(earlier.id().epoch + 2, earlier.topology().clone(), &nonces).unwrap();
+    let mut pairs = view
+        .indices()
+        .flat_map(|node| earlier.indices().map(move |server| (node, server)));
+    pairs.all(|(node, server)| {
+        let status = NodeStatus {
+            serving: Some(earlier.id()),
+            nonce: Some(earlier.nonce(server).clone()),
+            stamped: Some("run".into()),
+            incarnation: "run".into(),
+        };
+        let action = AddressHistory::default().record(&view, Reached::Other(status.clone()));
+        let is_stopped = action == AddressAction::StopOther
+            && mutant != Some(Mutant::FailbackUnchecked)
+            && (is_former_primary(&view, node, &earlier, &status)
+                || mutant == Some(Mutant::AnyEarlierViewStopped));
+        is_stopped == (node == server && node.get() == 0)
+    })
+}
+
 pub(crate) fn is_caught(mutant: Mutant, plan: Plan) {
-    assert!(!holds(Some(mutant), plan));
+    assert!(!(holds(Some(mutant), plan) && stops_only_the_former_primary(Some(mutant), plan)));
+}
+
+#[test]
+fn a_router_stops_a_former_primary_that_serves_again() {
+    assert!(stops_only_the_former_primary(None, DEFAULTS));
 }
 
 #[test]

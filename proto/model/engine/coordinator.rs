@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::membership::paxos::{BallotOutcome, Outgoing, Proposal, Proposer};
-use ringlock_proto::membership::transition::{Action, Goal, Transition};
+use ringlock_proto::membership::transition::{Action, Goal, Transition, marked_age};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{
@@ -169,6 +169,10 @@ impl Explored {
     pub(crate) fn read_nodes(&self, world: &mut World, who: usize) {
         let now = mutations::coordinator_clock(world.tick);
         let mut coordinator = (*world.coordinators[who]).clone();
+        if self.scenario.has_short_lives {
+            let view = Arc::clone(coordinator.transition.view());
+            coordinator.transition = transition(self, world, (who, coordinator.reached), &view);
+        }
         let mut everybody: Vec<usize> = Vec::new();
         // A newer view may have more nodes.
         while everybody.len() < coordinator.transition.nodes_to_poll().len() {
@@ -198,8 +202,31 @@ impl Explored {
             }
             planned_restarts::watch(&self.scenario, &mut coordinator.transition, name(node), now);
         }
+        if self.scenario.has_short_lives {
+            self.read_quarantine_ages(world, &mut coordinator.transition);
+        }
         coordinator.has_read_nodes = !self.scenario.is_eager;
         world.coordinators[who] = Shared::new(coordinator);
+    }
+
+    fn read_quarantine_ages(&self, world: &World, transition: &mut Transition) {
+        for name in transition.unknown_quarantine_ages() {
+            let (table, view) = (&world.nodes[home_of(&name)], transition.view());
+            let Reply::PriorState(prior) = faults::ask(table, at(world.tick), &Request::PriorState)
+            else {
+                panic!("PAST has one reply");
+            };
+            let (status, listed) = (
+                faults::status(table),
+                view.nonce(view.index_of(&name).unwrap()),
+            );
+            let is_marked = marked_age(status.nonce.as_ref().unwrap(), listed).is_some();
+            let age = prior
+                .quarantined_for
+                .filter(|_| is_marked || !self.scenario.is(Mutant::WholeQuarantineCredited));
+            let now = mutations::coordinator_clock(world.tick);
+            transition.on_quarantine_age(now, &name, age.unwrap_or_default(), &status);
+        }
     }
 
     /// Acts on the coordinator's last observation; `None` if there is nothing to do.
@@ -428,12 +455,14 @@ impl Explored {
         let position = world.orders.iter().position(|(other, _)| other == order);
         let (_, request) = world.orders.remove(position.unwrap());
         let scenario = &self.scenario;
-        // The quarantine's start time matters only if a starter can resume the wait.
-        let now = at(if scenario.starters.is_empty() {
-            0
-        } else {
-            world.tick
-        });
+        // The quarantine's start time matters only if a process can resume the wait.
+        let now = at(
+            if scenario.starters.is_empty() && !scenario.has_short_lives {
+                0
+            } else {
+                world.tick
+            },
+        );
         let is_turned = faults::is_turned(scenario, &world.nodes[order.to]);
         let reply = world.nodes[order.to].update(|table| {
             let obey = |table: &mut LockTable| mutations::obey(scenario, table, now, &request);

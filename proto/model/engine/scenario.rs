@@ -261,6 +261,8 @@ pub(crate) struct Scenario {
     pub(crate) is_prepared: bool,
     /// Whether the spares wait for another cluster's first start, and reject the coordinators' writes.
     pub(crate) has_refusing_spares: bool,
+    /// Whether each observation of a coordinator is made by a new process (M13).
+    pub(crate) has_short_lives: bool,
     /// Whether votes happen at once, with all reachable nodes; if the coordinators
     /// are eager, quarantine takes no time either.
     pub(crate) is_vote_brief: bool,
@@ -518,6 +520,8 @@ pub(crate) enum Mutant {
     NoExclusion,
     /// The wait begins before a majority serves the view that excludes the old server.
     ExclusionUnserved,
+    /// A new process credits the time in quarantine from before the exclusion too.
+    WholeQuarantineCredited,
     /// The wait after an exclusion leaves out `view_lease`.
     NoViewLeaseAfterExclusion,
     /// The wait of a cluster that restarts leaves out `view_lease`.

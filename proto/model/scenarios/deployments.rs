@@ -36,6 +36,15 @@ pub(crate) const FAILOVER_CONFIRMED: Scenario = Scenario {
     ..FAILOVER
 };
 
+/// No process lives for more than one step of the readmission.
+pub(crate) const SHORT_LIVES: Scenario = Scenario {
+    name: "failover, with short-lived processes",
+    has_short_lives: true,
+    horizon: 3,
+    prompt: &[0, 1, 2],
+    ..FAILOVER
+};
+
 /// A second node loses its data, so the cluster is bootstrapped without a vote.
 pub(crate) const FAILOVER_AND_LOSS: Scenario = Scenario {
     name: "failover, and a majority lost",
@@ -339,6 +348,7 @@ pub(crate) const DURABLE_ALONE: Scenario = Scenario {
 };
 
 each_holds! {
+    short_lived_processes_readmit_a_node: SHORT_LIVES,
     a_stalled_leader_breaks_no_claim: STALLED_LEADER,
     an_empty_member_of_two_breaks_no_claim: EMPTY_MEMBER_OF_TWO,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]

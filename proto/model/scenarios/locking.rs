@@ -56,6 +56,7 @@ pub(crate) const BASE: Scenario = Scenario {
     raises: false,
     is_prepared: false,
     has_refusing_spares: false,
+    has_short_lives: false,
     is_vote_brief: true,
     is_eager: true,
     is_spread: true,

@@ -4,18 +4,18 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use ringlock::proto::membership::topology::Node;
+use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::topology_diff::differences;
 use ringlock::proto::membership::view::View;
 use ringlock::rebalancer::{Obstacle, Progress, RebalanceError, Rebalancer, Report};
 use ringlock::{Config, Error, Router, ViewId, parse_duration};
 use serde::Serialize;
 
-use crate::cluster::{key_prefix, shutdown_advice};
+use crate::cluster::{self, key_prefix, shutdown_advice};
 use crate::connection::connect;
 use crate::interrupts::Interrupts;
 use crate::node_text::{CREDENTIALS_NOTE, NodeText};
-use crate::output::{Exit, Failure, HOW_TO_EMPTY, Output, span};
+use crate::output::{DELETE_STATE, Exit, Failure, Output, span};
 use crate::progress::ProgressReporter;
 
 /// Options shared by the commands that run a membership change.
@@ -98,9 +98,8 @@ pub(crate) async fn run(
         Ok(report) => {
             let mut report = ChangeReport::new(report, &before);
             let view = router.view();
-            // URLs have no settings, so assume that the routers' files matched the cluster.
             let configured = if config.has_only_seeds() {
-                before.target().clone()
+                implied_by_urls(&config, before.topology(), view.topology())?
             } else {
                 key_prefix::adopted(&config, view.topology()).layout()
             };
@@ -132,6 +131,33 @@ pub(crate) async fn run(
         Err(error) => return Err(change_failure(error, &router)),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the topology that the routers are taken to be configured with, if `config` is a list of URLs.
+/// Where those say nothing, it is the one from `before` the change.
+fn implied_by_urls(
+    config: &Config,
+    before: &Topology,
+    after: &Topology,
+) -> Result<Topology, Failure> {
+    let address = |node| Ok(cluster::Node::new(config, node)?.server.address());
+    let listed = config
+        .nodes
+        .iter()
+        .map(address)
+        .collect::<Result<Vec<_>, Failure>>()?;
+    let has =
+        |topology: &Topology, node: &Node| topology.nodes.iter().any(|it| it.name == node.name);
+    let mut implied = before.clone();
+    implied
+        .nodes
+        .retain(|it| has(after, it) || listed.contains(&it.address));
+    let added = after
+        .nodes
+        .iter()
+        .filter(|it| !has(before, it) && listed.contains(&it.address));
+    implied.nodes.extend(added.cloned());
+    Ok(config.with_url_settings(implied))
 }
 
 /// Returns true if a change was completed or rolled back between the views `before` and `view`.
@@ -183,7 +209,7 @@ fn human(reported: &ChangeReport) -> String {
             format!("\nnode {name} was removed and has recorded its removal: {advice}")
         } else {
             format!(
-                "\nnode {name} was removed but has not recorded its removal: once no configuration lists it, empty it before any other use ({HOW_TO_EMPTY})"
+                "\nnode {name} was removed but has not recorded its removal: once no configuration lists it, {DELETE_STATE} before ringlock uses it again"
             )
         };
     }
@@ -224,7 +250,7 @@ fn blocked_advice(nodes: &[(String, Obstacle)], router: &Router) -> &'static str
     {
         "make a new plan with `ringlock plan`, which checks the servers again"
     } else {
-        "bring these nodes back and repeat the command, or make a plan without them (remove a member with `--and remove NODE`); `ringlock plan` shows the error of a new server or address, and `ringlock doctor` that of a member; a new server that this command has prepared redirects clients to this cluster until it is emptied"
+        "bring these nodes back and repeat the command, or make a plan without them (remove a member with `--and remove NODE`); `ringlock plan` shows the error of a new server or address, and `ringlock doctor` that of a member; a new server that this command has prepared redirects clients to this cluster until ringlock's state is deleted there"
     }
 }
 

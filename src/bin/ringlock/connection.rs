@@ -65,7 +65,11 @@ pub(crate) async fn connect_retrying(
     // This router locks nothing, so it may manage a cluster with either setting.
     config.router.on_data_loss = OnDataLoss::Continue;
     let connected = loop {
-        match Router::connect(config.clone()).await {
+        match RouterBuilder::from(config.clone())
+            .for_management()
+            .connect()
+            .await
+        {
             Err(error) if should_retry(&error) => tokio::time::sleep(RETRY_DELAY).await,
             connected => break connected,
         }
@@ -106,7 +110,12 @@ pub(crate) async fn connect_for(
             {
                 // A failover may be in progress. Each connect has retried for `connect_timeout`, so
                 // this loop needs no pause.
-                Err(error) if error.is_transient() && began.elapsed() < retry_for => {}
+                Err(error) if error.is_transient() && began.elapsed() < retry_for => {
+                    // A wait without a limit never ends in an error that would say so.
+                    if retry_for == Duration::MAX && output.is_structured() {
+                        output.warn(&format!("cannot connect, and will retry: {error:#}"));
+                    }
+                }
                 connected => return connected,
             }
         }
@@ -165,7 +174,7 @@ fn announcer(
             }
         };
         if is_news && matches!(progress, ConnectProgress::FirstStart { .. }) {
-            output.note(&format!("ringlock: {progress}; if this cluster has never granted a lock, `{init_command}` skips the wait"));
+            output.note(&format!("ringlock: {progress}; if this cluster has never granted a lock, `{init_command}` skips the wait; with throwaway servers in development or CI, the setting on_data_loss=continue skips every such wait ({})", Config::THROWAWAY_REMEDY));
         } else if is_news {
             output.note(&format!("ringlock: {progress}"));
         }

@@ -12,9 +12,9 @@ use serde::Serialize;
 
 use crate::table::fold;
 
-/// Accompanies the advice to empty a server, because a flush may delete other data.
-pub(crate) const HOW_TO_EMPTY: &str =
-    "if it is shared, see \"Emptying a server\" in the guide's Operations page";
+/// The advice to reset a server. A flush or a restart could delete other data.
+pub(crate) const DELETE_STATE: &str =
+    "delete ringlock's state there (see \"Emptying a server\" in the guide's Operations page)";
 
 /// The exit status of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,7 +179,7 @@ impl From<Error> for Failure {
                 "compare the views with `ringlock status` before you change any server",
             ),
             error if lacks_data(error) => failure.next(
-                "`ringlock status` shows how long the node waits; if no router runs that long, use `ringlock readmit --wait`",
+                "`ringlock status` shows how long the node waits; repeat the command after that, or raise --wait",
             ),
             _ => failure.next("check each node with `ringlock doctor`"),
         }
@@ -372,6 +372,20 @@ impl Output {
             // There is nowhere left to report this failure.
             let _ = writeln!(io::stderr(), "{text}");
         }
+    }
+
+    /// Reports a lasting problem of a command that keeps running, on stderr and in every format.
+    pub(crate) fn warn(self, text: &str) {
+        let report = serde_json::json!({ "warning": text });
+        let document = match self.format {
+            Format::Json => report.to_string(),
+            // The separator keeps later reports apart.
+            Format::Yaml => yaml_serde::to_string(&report).unwrap_or_default() + "---",
+            Format::Table | Format::Name | Format::Name0 => {
+                return self.note(&format!("ringlock: warning: {text}"));
+            }
+        };
+        let _ = writeln!(io::stderr(), "{document}");
     }
 
     /// Reports a failure on stderr.

@@ -87,9 +87,13 @@ pub(crate) struct Node {
 }
 
 impl Overview {
-    /// Whether all nodes serve the view.
+    /// Whether all nodes serve the view, or have yet to join it.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.view.is_some() && self.nodes.iter().all(|node| node.state.serves())
+        self.view.is_some()
+            && self
+                .nodes
+                .iter()
+                .all(|node| node.state.serves() || node.state == State::Pending)
     }
 
     /// Describes the view and how many nodes serve it.

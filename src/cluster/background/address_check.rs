@@ -8,10 +8,11 @@ use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::control::fan_out;
+use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
 use crate::proto::membership::address_check::{
-    AddressAction, AddressHistory, CONFIRMATIONS, check_interval,
+    AddressAction, AddressHistory, CONFIRMATIONS, check_interval, is_former_primary,
 };
 use crate::proto::membership::former_primary;
 use crate::proto::node::message::{Reply, Request};
@@ -64,6 +65,9 @@ async fn check(
             action => break action,
         }
     };
+    if action == AddressAction::StopOther {
+        stop_former_primary(nodes, node).await;
+    }
     if action == AddressAction::Leave
         && let Ok(Reply::Status(old)) = fan_out::ask(&*handle.node, Request::Status).await
         && old.served() == Some(view.id())
@@ -77,4 +81,24 @@ async fn check(
         history = AddressHistory::default();
     }
     (Arc::clone(&handle.name), history)
+}
+
+/// Stops the server at the address of `node` if it is a former primary. New processes would otherwise
+/// lock there, under its old view. The next check repeats a failed attempt.
+async fn stop_former_primary(nodes: &ViewNodes, node: NodeIndex) {
+    let handle = nodes.handle(node);
+    let Some(other) = handle.node.connect_again() else {
+        return;
+    };
+    let snapshot = ClusterSnapshot::poll_all(&[handle.clone().with_node(Arc::clone(&other))]).await;
+    if let Some(status) = snapshot.status(&handle.name)
+        && let Ok(found) = snapshot.read(|poll| poll.views(|_, _| true)).await
+        && found
+            .iter()
+            .any(|it| is_former_primary(&nodes.view, node, &it.view, status))
+        && let Some(stop) = former_primary::stop(status, &fresh_nonce())
+    {
+        events::address_returned(&handle.name);
+        let _ = fan_out::ask(&*other, stop).await;
+    }
 }

@@ -25,13 +25,13 @@ pub(crate) fn record_service(view_nodes: &ViewNodes, transition: &mut Transition
 }
 
 /// Records the members' statuses, and which members wait for their readmission.
-pub(crate) fn record(
+pub(crate) async fn record(
     view_nodes: &ViewNodes,
     transition: &mut Transition,
     snapshot: &ClusterSnapshot,
 ) {
     let (view, handles) = (&view_nodes.view, view_nodes.handles());
-    driver::observe(transition, handles, snapshot);
+    driver::observe(transition, handles, snapshot).await;
     for server in snapshot.servers.iter().filter(|it| it.served().is_some()) {
         if let Some(Document::View(other)) = server.document.get()
             && other.cluster() != view.cluster()

@@ -32,6 +32,7 @@
 //! 1. It is quarantined under a fresh nonce, and grants nothing (M1).
 //! 2. A vote excludes it from the view, in case its previous server still has clients (M2).
 //! 3. The task waits `max_ttl + view_lease` plus a drift margin, so every lost lock has expired.
+//!    The server stores when that wait began, so that a later process can finish it (M13).
 //! 4. A second vote readmits it, in a new epoch whose fencing tokens exceed all earlier ones.
 //!
 //! A sealed node that restarts with its data normally skips steps 2 and 3 (M8, M9). With
@@ -72,8 +73,8 @@ use crate::cluster::registry::NodeRegistry;
 
 use crate::cluster::background::restart_task::RestartTask;
 use crate::cluster::background::timing::{
-    MAX_BACKOFF_EXPONENT, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects, idle_interval,
-    proposal_jitter,
+    MAX_BACKOFF_EXPONENT, MAX_PROPOSAL_DELAY, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects,
+    idle_interval, proposal_jitter,
 };
 use crate::cluster::background::{address_check, locked_out, observations};
 use crate::cluster::control::{driver, proposer};
@@ -81,6 +82,7 @@ use crate::cluster::recovery::surveyor::Surveyor;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::decision::{self, Blocker, Caller, Decision, Group, Update};
 use crate::proto::membership::loss_waits::waits_after_loss;
+use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::proto::membership::transition::{Action, Goal, Transition};
 use crate::proto::membership::view::View;
@@ -119,6 +121,18 @@ pub(crate) fn start(membership: &Arc<Membership>, executor: &Executor) {
     executor.spawn_then(async { _ = run.await }, move || refresh.close());
 }
 
+/// Waits for those steps of a readmission that are due now. A process that exits soon after its connect
+/// would otherwise never take them (M13).
+pub(crate) async fn take_due_steps(view_nodes: &ViewNodes) {
+    let deadline = clock::now() + view_nodes.refresh_timeout() + MAX_PROPOSAL_DELAY;
+    while view_nodes
+        .refresh
+        .poll(Some(deadline))
+        .await
+        .is_some_and(|it| it.has_more)
+    {}
+}
+
 /// The result of a check.
 #[derive(Default)]
 struct NextStep {
@@ -128,6 +142,8 @@ struct NextStep {
     newer: Option<(View, Vec<NodeHandle>)>,
     /// When to check again, if that is sooner than usual.
     due: Option<Instant>,
+    /// Whether the transition has another step that needs no wait.
+    has_more: bool,
 }
 
 impl Reconciler {
@@ -199,7 +215,15 @@ impl Reconciler {
             // the list on an error, or they would never see that error.
             let checked = checked.inspect_err(|_| view_nodes.set_returning(Vec::new()));
             let error = checked.as_ref().err().cloned();
-            let next_step = checked.unwrap_or_default();
+            let mut next_step = checked.unwrap_or_default();
+            // M2: the wait begins only when a poll has found the exclusion on a majority.
+            if next_step
+                .newer
+                .as_ref()
+                .is_some_and(|(view, _)| is_exclusion(view))
+            {
+                (next_step.due, next_step.has_more) = (Some(clock::now()), true);
+            }
             let made_progress = next_step.made_progress || next_step.newer.is_some();
             // Back off while requested checks achieve nothing. Otherwise, during an outage, failing
             // calls would make every router poll every node at the maximum rate.
@@ -218,7 +242,8 @@ impl Reconciler {
             has_next_step = next_step.due.is_some();
             let step_due = next_step.due.unwrap_or(Instant::MAX);
             due = step_due.min(clock::now() + idle_interval(&view_nodes.view));
-            self.refresh.finish(next_step.made_progress, error);
+            self.refresh
+                .finish(next_step.made_progress, next_step.has_more, error);
             let sealed = (view_nodes.handles().iter()).filter(|it| transition.is_sealed(&it.name));
             let node_returns = any_reconnects(sealed, &transition, polled_at);
             drop(view_nodes);
@@ -337,7 +362,7 @@ impl Reconciler {
             decision => decision,
         };
         let snapshot = surveyor.snapshot(Group::Members);
-        observations::record(view_nodes, transition, snapshot);
+        observations::record(view_nodes, transition, snapshot).await;
         // P5: this router's leases cannot move to a joining node that denies its user, and would be
         // lost if the change completed.
         if let Some(view) = locked_out::roll_back(view_nodes).await? {
@@ -481,6 +506,7 @@ impl Reconciler {
         }
         let (mut next_step, now) = (NextStep::default(), clock::now());
         next_step.made_progress = stepped.is_adopted;
+        next_step.has_more = matches!(stepped.next, None | Some(Action::Propose(_)));
         match stepped.next {
             // A request changed a node's state, so poll again before choosing the next step.
             None => next_step.due = Some(now + MIN_POLL_INTERVAL),
@@ -546,6 +572,7 @@ impl Reconciler {
             }
             Vote::Overtaken => Ok(NextStep {
                 due: Some(clock::now() + MIN_POLL_INTERVAL),
+                has_more: true,
                 ..NextStep::default()
             }),
             Vote::TooFew { voted, refusals } => {

@@ -25,6 +25,8 @@ pub(crate) struct RefreshOutcome {
     number: u64,
     /// Whether a lagging node adopted the view, and may now grant a request that it rejected.
     pub(crate) made_progress: bool,
+    /// Whether another step is due at once.
+    pub(crate) has_more: bool,
     /// The error that keeps the router from following the cluster, if any.
     pub(crate) error: Option<Error>,
 }
@@ -86,15 +88,17 @@ impl RefreshSignal {
         self.outcome.send_replace(RefreshOutcome {
             number: u64::MAX,
             made_progress: false,
+            has_more: false,
             error: Some(Error::Closed),
         });
     }
 
     /// Publishes the result of the current refresh, and wakes its waiters.
-    pub(crate) fn finish(&self, made_progress: bool, error: Option<Error>) {
+    pub(crate) fn finish(&self, made_progress: bool, has_more: bool, error: Option<Error>) {
         self.outcome.send_replace(RefreshOutcome {
             number: self.begun.load(Ordering::Acquire),
             made_progress,
+            has_more,
             error,
         });
     }

@@ -79,7 +79,7 @@ impl RestartTask {
             return;
         }
         self.failure = None;
-        events::majority_lost(view.id());
+        events::majority_lost(view.id(), waits_after_loss(view));
         let wait_deadline = Arc::clone(&self.wait_deadline);
         let listener = Listener::new(move |progress| {
             if let ConnectProgress::Waiting { remaining } = progress {

@@ -310,6 +310,10 @@ impl Node for AliasedNode {
         self.current().check_address()
     }
 
+    fn connect_again(&self) -> Option<Arc<dyn Node>> {
+        self.current().connect_again()
+    }
+
     fn address(&self) -> String {
         self.current().address()
     }

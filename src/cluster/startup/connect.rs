@@ -26,6 +26,8 @@ pub(crate) struct ConnectOptions {
     /// How long to wait for nodes that do not answer.
     pub(crate) timeout: Duration,
     pub(crate) listener: Listener,
+    /// Whether the connect includes the steps of a readmission that are due.
+    pub(crate) readmits: bool,
 }
 
 /// Finds the view that the cluster serves, or gives the cluster one. Returns it with the last poll of

@@ -69,7 +69,7 @@ pub(crate) struct Listener {
     /// Whether the start of the wait has been reported, so that retries do not report it again.
     is_reported: Arc<AtomicBool>,
     /// How this process can be told to skip the wait of a first start.
-    init_advice: &'static str,
+    init_advice: String,
 }
 
 impl Listener {
@@ -88,7 +88,7 @@ impl Listener {
         }
     }
 
-    pub(crate) fn with_init_advice(self, init_advice: &'static str) -> Self {
+    pub(crate) fn with_init_advice(self, init_advice: String) -> Self {
         Self {
             init_advice,
             ..self
@@ -130,10 +130,7 @@ impl Listener {
         };
         let mut text = progress.to_string();
         if is_first {
-            text += &format!(
-                "; if this cluster has never granted a lock, skip the wait with `ringlock init --now`, or use {} for this one start",
-                self.init_advice
-            );
+            text += &format!("; {}", self.init_advice);
         }
         events::first_start_waits(wait, &text);
         match &self.callback {

@@ -9,40 +9,100 @@ fn is_ignorable(name: &str) -> bool {
     !chooses && !logins.any(|login| name.contains(login))
 }
 
+/// Returns `name` in lowercase and without separators, with `tls` for `ssl` and `db` for `database`.
+fn normalize(name: &str) -> String {
+    let name = name.replace(['_', '-', '.'], "").to_ascii_lowercase();
+    name.replace("ssl", "tls").replace("database", "db")
+}
+
+/// Returns the parameters of `url`, with the separators of any client.
+fn parameters(url: &str) -> impl Iterator<Item = (&str, &str)> {
+    let (_, query) = url.split_once('?').unwrap_or_default();
+    query
+        .split(['&', ';', '?'])
+        .map(|field| field.split_once('=').unwrap_or((field, "true")))
+}
+
 /// Returns true for the names by which other clients switch TLS on, such as `ssl` and `useTLS`.
 fn is_tls_switch(name: &str) -> bool {
-    let name = name
-        .replace(['_', '-', '.'], "")
-        .to_ascii_lowercase()
-        .replace("ssl", "tls");
     [
         "tls",
         "usetls",
         "enabletls",
+        "tlsenable",
         "tlsenabled",
         "tlsmode",
         "secure",
     ]
-    .contains(&&*name)
+    .contains(&&*normalize(name))
+}
+
+/// Returns true for a parameter such as Laravel's `scheme=tls`.
+fn is_tls_scheme(name: &str, value: &str) -> bool {
+    let value = normalize(value);
+    ["scheme", "transport"].contains(&&*normalize(name))
+        && ["tls", "rediss", "valkeys"]
+            .iter()
+            .any(|it| value.starts_with(it))
+}
+
+/// Returns true for the names by which other clients select a database, such as Symfony's `dbindex`.
+fn is_database(name: &str) -> bool {
+    [
+        "db",
+        "dbindex",
+        "dbid",
+        "dbnum",
+        "dbnumber",
+        "defaultdb",
+        "redisdb",
+        "select",
+        "selectdb",
+    ]
+    .contains(&&*normalize(name))
+}
+
+/// Returns true if an ignored parameter of this name may be about TLS or the database.
+pub(crate) fn may_concern_safety(name: &str) -> bool {
+    let name = normalize(name);
+    name.starts_with("db")
+        || name.ends_with("db")
+        || ["tls", "cert", "verify", "crypt", "cafile"]
+            .iter()
+            .any(|it| name.contains(it))
 }
 
 /// Returns true if a query parameter of `url` asks for TLS. No parameter switches TLS off.
 pub(crate) fn asks_for_tls(url: &str) -> bool {
-    let (_, query) = url.split_once('?').unwrap_or_default();
-    query.split(['&', ';', '?']).any(|field| {
-        let (name, value) = field.split_once('=').unwrap_or((field, "true"));
+    parameters(url).any(|(name, value)| {
         // Any other value counts as a request, because a wrong guess must not expose the password.
         let mut off = ["", "0", "false", "no", "off", "none", "disable", "disabled"].iter();
         is_tls_switch(name) && !off.any(|off| value.eq_ignore_ascii_case(off))
+            || is_tls_scheme(name, value)
     })
+}
+
+/// Refuses a parameter that makes another client use a database other than `own`. Earlier releases ignored
+/// it, so honoring it would move an upgraded service away from its locks.
+pub(super) fn check_database(url: &str, own: u64) -> Result<(), String> {
+    let differs = |&(name, value): &(&str, &str)| {
+        is_database(name) && !value.is_empty() && value.parse() != Ok(own)
+    };
+    parameters(url).find(differs).map_or(Ok(()), |(name, _)| Err(format!(
+        "has the parameter {name}, but ringlock would use database {own}: remove the parameter if running processes lock there, and otherwise name the database as in redis://host/3"
+    )))
 }
 
 /// Returns the names of the query parameters that ringlock ignores in a valid URL.
 pub(crate) fn ignored_fields(url: &str) -> Vec<&str> {
-    let (_, query) = url.split_once('?').unwrap_or_default();
-    let names = query.split('&').filter_map(|field| field.split('=').next());
-    names
-        .filter(|name| is_word(name) && is_ignorable(name) && !is_tls_switch(name))
+    let is_used =
+        |name, value| is_tls_switch(name) || is_tls_scheme(name, value) || is_database(name);
+    let ignored =
+        parameters(url).filter(|&(name, value)| is_ignorable(name) && !is_used(name, value));
+    // PHP clients nest their options, as in `ssl[cafile]`.
+    ignored
+        .filter_map(|(name, _)| name.split(['[', '%']).next())
+        .filter(|name| is_word(name))
         .collect()
 }
 

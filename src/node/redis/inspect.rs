@@ -83,9 +83,16 @@ pub type Look<'a> = Inspector<'a>;
 pub struct Inspector<'a> {
     server: &'a Server,
     exchange: Option<Exchange<'a>>,
+    includes_foreign: bool,
 }
 
 impl Inspector<'_> {
+    /// Takes any short string under a custom key prefix for another client's lock, instead of for data.
+    #[doc(hidden)]
+    pub fn include_foreign_locks(&mut self) {
+        self.includes_foreign = true;
+    }
+
     /// Returns the server's INFO fields, clock offset, round-trip time and key count.
     ///
     /// # Errors
@@ -230,7 +237,11 @@ impl Inspector<'_> {
         }
         self.find_readers(keys, &mut all).await?;
         // A token without a label is only 32 hex digits, like a session ID or a digest.
-        let is_lock = |it: &Entry| !self.server.may_have_data() || it.holder().label().is_some();
+        let is_lock = |it: &Entry| {
+            !self.server.may_have_data()
+                || it.holder().label().is_some()
+                || self.includes_foreign && !it.is_shared
+        };
         for (key, found) in keys.iter().zip(&mut all) {
             if key.as_permit().is_none() && !found.entries().iter().all(is_lock) {
                 *found = Found::NoLock;

@@ -56,3 +56,31 @@ fn another_candidate_takes_over() {
         assert_eq!(next.end(false).code, 5);
     });
 }
+
+#[test]
+fn an_unreachable_cluster_is_reported_in_every_format() {
+    let mut testbed = Testbed::new(1, 1);
+    testbed.configure(&testbed.urls(), 1, "connect_timeout = '3s'");
+    testbed.servers[0].kill();
+    for (format, text) in [
+        ("table", "waiting for nodes"),
+        ("json", r#"{"warning":"cannot connect"#),
+        ("yaml", "warning: "),
+    ] {
+        let run = testbed.signal(
+            &["-o", format, "elect", "k", "--", "true"],
+            text,
+            Signal::TERM,
+        );
+        assert_eq!(run.code, 143, "{run:?}");
+    }
+}
+
+#[test]
+fn a_standby_reports_the_outage_of_its_key() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    testbed.servers[2].kill();
+    let elect = ["--json", "elect", "orders/42", "--", "true"];
+    let run = testbed.signal(&elect, "cannot be elected", Signal::TERM);
+    assert_eq!(run.code, 143, "{run:?}");
+}

@@ -99,3 +99,30 @@ fn a_lock_without_a_label_is_listed_under_a_custom_prefix() {
     assert_eq!((run.code, &*run.stdout), (0, "job\n"), "{run:?}");
     assert_eq!(testbed.run(&["locks", "-o", "name"]).stdout, "");
 }
+
+#[test]
+fn a_foreign_lock_is_counted_and_released_only_on_request() {
+    let testbed = cluster(1, 1, "");
+    testbed.init();
+    let mut client = testbed.servers[0].client();
+    redis::pipe()
+        .set_ex("job", "old client", 600)
+        .zadd("index", &TOKEN[..32], 1_u64 << 50)
+        .exec(&mut client)
+        .unwrap();
+    let (text, json) = testbed.both(&["locks"], 0);
+    assert!(
+        json["skipped_entries"] == 2 && text.contains("locks: 2"),
+        "{text}"
+    );
+    let refused = testbed.run(&["release", "job", "--force"]);
+    let advice = refused.stderr.split('`').nth(1).unwrap();
+    assert_eq!(testbed.run(&["release", "job", "--foreign"]).code, 2);
+    for (key, is_lock) in [("job", true), ("index", false), ("'ringlock!id'", false)] {
+        let run = testbed.shell(&advice.replace("KEY", key));
+        let exists: bool = redis::Cmd::exists(key.trim_matches('\''))
+            .query(&mut client)
+            .unwrap();
+        assert_eq!(exists, !is_lock, "{run:?}");
+    }
+}

@@ -78,3 +78,59 @@ fn the_advice_at_a_first_start_works_as_printed() {
     assert_eq!(advised.code, 0, "{advised:?}");
     assert_eq!(try_job(&testbed, &url).code, 0);
 }
+
+#[test]
+fn an_empty_prefix_applies_after_a_trial_with_the_default_one() {
+    let (testbed, url) = server();
+    testbed.both(&["--nodes", &url, "init", "--now"], 0);
+    redis::Cmd::set_ex("job", "old client", 600)
+        .exec(&mut testbed.servers[0].client())
+        .unwrap();
+    let url = format!("{url}?key_prefix=");
+    let run = try_job(&testbed, &url);
+    assert!(
+        run.code == 6 && run.stderr.contains("do not exclude each other"),
+        "{run:?}"
+    );
+    assert_eq!(
+        testbed.both(&["--nodes", &url, "locks"], 0).1["skipped_entries"],
+        1
+    );
+}
+
+#[test]
+fn the_database_and_tls_parameters_of_other_clients_are_never_dropped_silently() {
+    let (testbed, url) = server();
+    for (rest, code, text) in [
+        ("?dbindex=2", 2, "database 0"),
+        ("/1?pool=4;defaultDatabase=2", 2, "database 1"),
+        ("?dbindex=0&scheme=tcp", 0, ""),
+        ("/2?dbindex=2", 0, ""),
+        ("?scheme=tls&connect_timeout=1s", 3, "rediss://"),
+        ("?ssl[cafile]=ca.pem", 0, "parameter ssl of"),
+    ] {
+        let run = try_job(&testbed, &format!("{url}{rest}&on_data_loss=continue"));
+        assert!(
+            run.code == code && run.stderr.contains(text),
+            "{rest}: {run:?}"
+        );
+    }
+}
+
+#[test]
+fn the_advice_for_a_throwaway_server_ends_its_waits() {
+    let (mut testbed, url) = server();
+    let run = try_job(&testbed, &format!("{url}?max_ttl=4s"));
+    assert!(run.stderr.contains("on_data_loss=continue"), "{run:?}");
+    testbed.both(
+        &["--nodes", &format!("{url}?max_ttl=4s"), "init", "--now"],
+        0,
+    );
+    let run = try_job(&testbed, &format!("{url}?on_data_loss=continue"));
+    assert!(run.stderr.contains("use another database"), "{run:?}");
+    for _ in 0..2 {
+        crate::support::servers::restart_with_data(&mut testbed.servers[0]);
+        let run = try_job(&testbed, &format!("{url}/1?on_data_loss=continue"));
+        assert!(run.code == 0 && !run.stderr.contains("expired"), "{run:?}");
+    }
+}

@@ -193,3 +193,26 @@ fn a_printed_url_is_said_to_lack_its_credentials() {
         "{status}"
     );
 }
+
+#[test]
+fn a_node_that_is_listed_before_it_joins_fails_no_check() {
+    for has_file in [true, false] {
+        let testbed = Testbed::short(4, 3, 1);
+        let urls = testbed.urls();
+        let plan = testbed.plan(&["add", "d", "--url", &urls[3]]);
+        testbed.configure(&urls, 1, crate::support::testbed::SHORT);
+        let list = urls.join(",");
+        let source: &[&str] = if has_file { &[] } else { &["--nodes", &list] };
+        for command in ["status", "doctor", "init"] {
+            let run = testbed.run(&[source, &[command]].concat());
+            let text = format!("{run:?}");
+            assert!(run.code == 0 && !text.contains("retired"), "{text}");
+            assert!(
+                text.contains("pending") || text.contains("about to join"),
+                "{text}"
+            );
+        }
+        let run = testbed.run(&[source, &["apply", &plan, "--json"]].concat());
+        assert_eq!(run.json()["differences"], serde_json::json!([]), "{run:?}");
+    }
+}

@@ -71,7 +71,7 @@ impl ChangeOrder {
                 _ if names_redis_cluster(address) => None,
                 // The node keeps its address, or another node takes it over.
                 Some(_) if to.nodes.iter().any(|it| it.address == *address) => None,
-                None => Some(format!("shut down the server of node {name}, {address}")),
+                None => Some(format!("shut down the server of node {name}, {address}, unless it has other data")),
                 Some(_) => Some(format!("close the old address of node {name}, {address}, unless the new one leads there (as sentinels or a proxy may); first restart any process that was started with the old address after the apply")),
             }
         });

@@ -1,10 +1,12 @@
 //! What a coordinator has observed of one node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use crate::membership::change::exclusion_mark::is_mark_of;
 use crate::membership::planned_restart::seal::is_sealed;
 use crate::node::message::{Incarnation, NodeState, NodeStatus, Nonce};
-use crate::time::Instant;
+use crate::time::{Instant, certainly_passed, with_drift_margin};
 
 /// What was observed of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -13,6 +15,9 @@ pub(crate) struct NodeObservation {
     pub(crate) status: Option<NodeStatus>,
     /// The node's quarantine nonce, and when that nonce was first observed.
     pub(crate) quarantined: Option<(Nonce, Instant)>,
+    /// When the age of the quarantine was received, and that age by the server's clock. It was read
+    /// under the current nonce, and after `excluded` was set.
+    pub(crate) age: Option<(Instant, Duration)>,
     /// The highest epoch that the node was seen to serve as a member.
     pub(crate) reached: u32,
     /// The placeholder that the view lists for the node, and when a majority was first seen to
@@ -38,14 +43,24 @@ impl NodeObservation {
         listed: Option<&Nonce>,
         status: Option<NodeStatus>,
     ) {
+        if status != self.status {
+            self.age = None;
+        }
         if let Some(status) = &status {
+            let is_same_server = self
+                .status
+                .as_ref()
+                .is_some_and(|it| it.incarnation == status.incarnation);
             let has_seal = status.nonce.as_deref().is_some_and(is_sealed);
             if has_seal && status.standing() == NodeState::Quarantined {
                 self.sealed_incarnation = Some(Arc::clone(&status.incarnation));
             }
             match (status.standing(), &status.nonce) {
-                (NodeState::Quarantined, Some(nonce)) => match &self.quarantined {
+                (NodeState::Quarantined, Some(nonce)) => match &mut self.quarantined {
                     Some((known, _)) if known == nonce => {}
+                    Some((known, _)) if is_same_server && is_mark_of(nonce, known) => {
+                        *known = Arc::clone(nonce)
+                    }
                     _ => self.quarantined = Some((Arc::clone(nonce), now)),
                 },
                 (NodeState::Serving(view), nonce) if nonce.as_ref() == listed => {
@@ -57,6 +72,17 @@ impl NodeObservation {
         }
         self.status = status;
         self.has_refused = false;
+    }
+
+    /// Returns when `wait` has passed since the quarantine had the age `start`, if the server's clock
+    /// shows that (M13). Otherwise returns [`Instant::MAX`].
+    pub(crate) fn credited_end(&self, start: Option<Duration>, wait: Duration) -> Instant {
+        let known = self.age.zip(start).filter(|_| !self.was_stepped);
+        known.map_or(Instant::MAX, |((read_at, age), start)| {
+            read_at
+                + with_drift_margin(wait)
+                    .saturating_sub(certainly_passed(age.saturating_sub(start)))
+        })
     }
 
     /// Returns true if the restart of a sealed node has hidden no step of its clock:

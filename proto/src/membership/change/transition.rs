@@ -29,7 +29,8 @@
 //! - The coordinator's view is always a decided view, and its epoch only increases.
 //! - Every proposal is for the epoch that follows this view.
 //! - Every wait runs on the coordinator's own clock, starts at its own observation, and includes a
-//!   margin for clock drift (V4).
+//!   margin for clock drift (V4). A readmission also credits the time that its server has measured
+//!   (M13).
 //! - The coordinator stores nothing that it cannot observe again. Another coordinator can take over
 //!   at any point, and several can run concurrently.
 //! - A coordinator never restarts a change that was rolled back (P7).
@@ -42,6 +43,7 @@ use std::sync::Arc;
 use ringlock_ring::NodeIndex;
 
 use crate::membership::change::abort::TransitionStop;
+pub use crate::membership::change::exclusion_mark::marked_age;
 use crate::membership::change::observation::NodeObservation;
 pub use crate::membership::change::obstacle::Obstacle;
 pub use crate::membership::change::requests::{adopt, adopt_under, quarantine, seal};
@@ -301,7 +303,7 @@ impl Transition {
         }
         // Update the nodes before proposing: an acceptor votes only while it serves exactly the
         // current view (V1).
-        let requests = self.requests(&mut fresh);
+        let requests = self.requests(now, &mut fresh);
         if !requests.is_empty() {
             return Ok(Action::Send(requests));
         }
@@ -381,8 +383,8 @@ impl Transition {
     }
 
     /// Returns an ADOPT for each member that is behind (V3), and a QUARANTINE for each node that
-    /// needs a new nonce (M1).
-    fn requests(&self, fresh: &mut impl FnMut() -> Nonce) -> Vec<(String, Request)> {
+    /// needs a new nonce (M1, M13).
+    fn requests(&self, now: Instant, fresh: &mut impl FnMut() -> Nonce) -> Vec<(String, Request)> {
         let mut requests = Vec::new();
         for name in self.nodes_to_poll() {
             let Some(status) = self.status(&name).filter(|_| !self.has_refused(&name)) else {
@@ -396,7 +398,7 @@ impl Transition {
                     Some(self.quarantine(&name, status, fresh()))
                 }
                 // N12: a node refuses ADOPT until a view lists its nonce.
-                _ if !is_listed => None,
+                _ if !is_listed => member.and_then(|node| self.mark_exclusion(node, now, fresh)),
                 NodeState::Serving(view) if view.epoch >= self.view.id().epoch => None,
                 _ => member.map(|node| adopt(&self.view, node)),
             };

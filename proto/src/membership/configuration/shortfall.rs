@@ -142,8 +142,8 @@ impl Shortfall {
         }
         let away = self.unreachable.join(", ");
         format!(
-            "the cluster does not have {away}, which must be reachable to add replicas: start \
-             the missing servers, without their data if they were abandoned by force; or, \
+            "the cluster does not have {away}, which must be reachable to add replicas: bring \
+             them back, but first delete ringlock's state on any that a force has abandoned; or, \
              if the configuration is older than the cluster's last \
              change, remove {away} from it and set: {served}"
         )

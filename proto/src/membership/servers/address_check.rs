@@ -6,12 +6,15 @@
 
 use std::time::Duration;
 
+use ringlock_ring::NodeIndex;
+
 use crate::membership::configuration::view::View;
 use crate::membership::recovery::quarantine_record::QuarantineRecord;
+use crate::membership::servers::identity::is_listed;
 use crate::node::message::{Incarnation, NodeStatus};
 
-/// Bounds the cost of the checks at very short settings.
-const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Bounds the cost of the checks at very short settings, and while a node is sealed.
+pub const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How many checks in a row must find a successor that no process uses yet.
 pub const CONFIRMATIONS: u32 = 20;
@@ -44,6 +47,8 @@ pub enum AddressAction {
     Confirm,
     /// Stop the old primary, and connect again.
     Leave,
+    /// Keep the connection, and stop the other server if it [is a former primary](is_former_primary).
+    StopOther,
 }
 
 /// The results of the checks of one address.
@@ -63,6 +68,9 @@ impl AddressHistory {
             Reached::Same => {
                 self.is_flapping = true;
                 return AddressAction::Stay;
+            }
+            Reached::Other(other) if other.served().is_some_and(|it| it != view.id()) => {
+                return AddressAction::StopOther;
             }
             Reached::Other(_) | Reached::Nothing => return AddressAction::Stay,
         };
@@ -85,6 +93,24 @@ impl AddressHistory {
             _ => AddressAction::Confirm,
         }
     }
+}
+
+/// Returns true if the server with `status` still serves the `earlier` view as the node that is `node` in
+/// `view`. Any other server is left alone, because the address may have been given to another member or
+/// cluster.
+pub fn is_former_primary(
+    view: &View,
+    node: NodeIndex,
+    earlier: &View,
+    status: &NodeStatus,
+) -> bool {
+    let member = view.member(node);
+    let is_that_node =
+        |it| is_listed(earlier, it, status) && earlier.member(it).address == member.address;
+    status.served() == Some(earlier.id())
+        && earlier.id().epoch < view.id().epoch
+        && !is_listed(view, node, status)
+        && earlier.index_of(&member.name).is_some_and(is_that_node)
 }
 
 /// Returns true for a former primary or another member, to which an outdated name lookup may lead.

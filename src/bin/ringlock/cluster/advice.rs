@@ -45,9 +45,9 @@ pub(crate) struct Advice {
     /// The members of the stored view that the configuration lacks, if no view is served.
     #[serde(skip)]
     unlisted: Vec<Node>,
-    /// Whether an unreachable node is located through other servers, so that it may still run.
+    /// The nodes that Sentinel or a Redis Cluster fails over.
     #[serde(skip)]
-    may_be_hidden: bool,
+    managed: Vec<String>,
     /// Whether a `force` has begun and not finished.
     #[serde(skip)]
     is_forcing: bool,
@@ -88,28 +88,27 @@ impl Advice {
         let mut lines: Vec<String> = unlisted.chain(steps).collect();
         if !self.possible_members.is_empty() {
             lines.push(format!(
-                "next: before anything else, make {} reachable from here: the nodes that reply may have missed a membership change, and the cluster may be running there; but if a force has abandoned a node, never start it with its data; remove a node from the configuration only if you know that it has left the cluster",
+                "next: before anything else, make {} reachable from here: the nodes that reply may have missed a membership change, and the cluster may be running there; but if a force has abandoned a node, keep it stopped; remove a node from the configuration only if you know that it has left the cluster",
                 self.possible_members.join(", ")
             ));
         }
-        if self.may_be_hidden && !self.if_lost.is_empty() {
-            lines.push("next: wait for the automatic failover; if none comes, check the sentinels or Redis Cluster servers in the urls first: a primary that they do not report may still be granting locks".into());
+        if !self.is_forcing {
+            lines.extend(self.how_to_restore());
         }
         if !self.if_lost.is_empty() {
             let edits = self.if_lost_edits.iter();
             let edits = edits.map(|edit| format!("{edit} in every configuration file, then "));
             let first = if self.is_forcing {
-                "a force has begun: keep the abandoned nodes down, and start any others; if the command is no longer running, repeat it; only if every unreachable node is permanently lost".into()
+                "a force has begun: keep the abandoned nodes down, and bring back any others; if the command is no longer running, repeat it; only if every unreachable node is permanently lost"
             } else if self.if_lost == [ABORT] {
-                format!("start {}, or roll the change back", self.lost.join(", "))
+                "or roll the change back"
             } else if let Some(replacement) = &self.replacement {
-                lines.push(format!("next: start {}, with or without data, or move to a new server with `{replacement}`", self.lost.join(", ")));
-                "or continue with fewer nodes".into()
+                lines.push(format!(
+                    "next: or move to a new server with `{replacement}`"
+                ));
+                "or continue with fewer nodes"
             } else {
-                format!(
-                    "start {}, with or without data, or an empty server at the same address; only if the servers never return with their data",
-                    self.lost.join(", ")
-                )
+                "only if the servers never return with their data"
             };
             lines.push(format!(
                 "next: {first}: {}`{}`",
@@ -117,10 +116,26 @@ impl Advice {
                 self.if_lost.join("`, then `")
             ));
         }
-        if lines.is_empty() && !self.lost.is_empty() {
-            lines.push(format!("next: start {}, with or without data, or an empty server at the same address; if it is running, see `ringlock doctor`", self.lost.join(", ")));
-        }
         lines
+    }
+
+    /// Returns how to bring the lost nodes back. A replica copies whatever starts at its primary's address,
+    /// so a restart can erase the last copy of an application's data.
+    fn how_to_restore(&self) -> impl Iterator<Item = String> {
+        let names = |is_managed| {
+            let lost = self
+                .lost
+                .iter()
+                .filter(|it| self.managed.contains(it) == is_managed);
+            Some(lost.cloned().collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty())
+        };
+        let managed = names(true).map(|names| format!(
+            "next: wait for the automatic failover of {names}, and until then do not restart a primary that has a replica, which would overwrite the replica's data; if none comes, check the sentinels or Redis Cluster servers in the urls first: a primary that they do not report may still be granting locks"
+        ));
+        let others = names(false).map(|names| format!(
+            "next: unless it has a replica, start {names} with whatever data is left; with a replica, fail over instead, because a restart would overwrite the replica's data; if it is running, see `ringlock doctor`"
+        ));
+        managed.into_iter().chain(others)
     }
 }
 
@@ -139,14 +154,23 @@ impl ClusterSnapshot<'_> {
             return advice;
         }
         advice.is_forcing = self.is_forcing();
-        advice.may_be_hidden = self
-            .server_reports
-            .iter()
-            .any(|it| !it.answers() && follows_failovers(&it.node.server.address()));
         if self.view.is_none() && !advice.is_forcing {
             advice.unlisted = self.unlisted_members();
         }
         let known = self.view.as_ref().or(stored.as_ref());
+        let configured = self
+            .server_reports
+            .iter()
+            .map(|it| (it.name.clone(), it.node.server.address()));
+        let members = known
+            .into_iter()
+            .flat_map(View::members)
+            .map(|it| (it.name.clone(), it.address.clone()));
+        advice.managed = configured
+            .chain(members)
+            .filter(|it| follows_failovers(&it.1))
+            .map(|it| it.0)
+            .collect();
         let decision = self.decision(config);
         let bootstraps = matches!(decision, Decision::Bootstrap(_));
         advice.conflict = match decision {

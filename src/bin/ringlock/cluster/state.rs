@@ -9,9 +9,10 @@ use ringlock::proto::membership::identity::{
     follows_failovers, identifies, identify, names_redis_cluster,
 };
 use ringlock::proto::membership::loss_waits::{exclusion_wait, expiry_wait};
-use ringlock::proto::membership::quarantine_record::QuarantineRecord;
+use ringlock::proto::membership::quarantine_record::{QuarantineRecord, is_joining};
 use ringlock::proto::membership::seal::has_all_entries;
 use ringlock::proto::membership::settling::time_to_settle;
+use ringlock::proto::membership::transition::marked_age;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::evictions::has_evicted_since_stamp;
 use ringlock::proto::node::message::NodeState;
@@ -22,7 +23,7 @@ use serde::Serialize;
 use crate::cluster::adoption::awaits_view;
 use crate::cluster::conflict::{is_split, view_of_other_cluster};
 use crate::cluster::{ClusterSnapshot, Inspection, Node, ServerReport};
-use crate::output::{HOW_TO_EMPTY, printable, span};
+use crate::output::{DELETE_STATE, printable, span};
 
 /// The mean delay before a router proposes a readmission.
 const MEAN_PROPOSAL_DELAY: Duration = Duration::from_millis(500);
@@ -57,7 +58,9 @@ pub(crate) enum State {
     Denied,
     /// The server cannot hold locks safely.
     Unsuitable,
-    /// The node is configured, but is not a member of the newest view.
+    /// The node is configured and has no state of a member, as before the change that adds it.
+    Pending,
+    /// The node is configured, but is no longer a member.
     Retired,
 }
 
@@ -75,6 +78,7 @@ impl State {
             Self::Unreachable => "unreachable",
             Self::Denied => "denied",
             Self::Unsuitable => "unsuitable",
+            Self::Pending => "pending",
             Self::Retired => "retired",
         }
     }
@@ -86,7 +90,7 @@ impl State {
 
     /// Whether a member in this state grants no locks.
     pub(crate) fn is_unavailable(self) -> bool {
-        !self.serves() && !matches!(self, Self::Behind | Self::Retired)
+        !self.serves() && !matches!(self, Self::Behind | Self::Pending | Self::Retired)
     }
 
     /// Returns the state's name, in color if the terminal supports it.
@@ -94,7 +98,7 @@ impl State {
         let word = style(self.as_str());
         let word = match self {
             Self::Serving => word.green(),
-            Self::Settling | Self::Behind | Self::Retired => word.yellow(),
+            Self::Settling | Self::Behind | Self::Pending | Self::Retired => word.yellow(),
             _ => word.red(),
         };
         word.to_string()
@@ -166,6 +170,15 @@ impl ClusterSnapshot<'_> {
                 }
             });
         states.collect()
+    }
+
+    /// Returns the names of the configured nodes that have yet to join.
+    pub(crate) fn pending_nodes(&self) -> Vec<&str> {
+        let nodes = self.server_reports.iter().zip(self.states());
+        nodes
+            .filter(|(_, (state, _))| *state == State::Pending)
+            .map(|(report, _)| &*report.name)
+            .collect()
     }
 
     /// Returns why the user may not lock keys on this server, although it may on another. A user
@@ -247,7 +260,8 @@ impl ClusterSnapshot<'_> {
         } else if is_back {
             with_drift_margin(expiry_wait(view))
         } else {
-            with_drift_margin(exclusion_wait(view)) + MEAN_PROPOSAL_DELAY
+            let start = marked_age(seen.status.nonce.as_deref()?, listed).unwrap_or_default();
+            start + with_drift_margin(exclusion_wait(view)) + MEAN_PROPOSAL_DELAY
         };
         wait.checked_sub(age)
     }
@@ -298,12 +312,14 @@ fn state(
     let known = newest.map(View::id);
     let listed = newest.and_then(|view| Some(view.nonce(view.index_of(name)?)));
     let is_out = newest.is_some() && listed.is_none();
+    let is_unused = seen.status.nonce.is_none() || is_joining(&seen.status);
     let (state, reason) = match seen.status.standing() {
+        standing if is_out && is_unused && !is_split(snapshot) => (State::Pending, non_member(report, standing, snapshot)),
         standing if is_out => (State::Retired, non_member(report, standing, snapshot)),
         NodeState::Serving(view) if listed.is_some() && listed != seen.status.nonce.as_ref() => (
             State::Foreign,
             format!(
-                "its server serves view {view}, but not under the nonce that the cluster lists for this node: the server was replaced, or belongs to another node or cluster; correct the url, or, if the address has failed back to this former primary, restart the server so that it can be readmitted"
+                "its server serves view {view}, but not under the nonce that the cluster lists for this node: the server was replaced, or belongs to another node or cluster; correct the url, or, if the address has failed back to this former primary, {DELETE_STATE} so that it can be readmitted"
             ),
         ),
         NodeState::Serving(view) if Some(view) == known || seen.refusal.is_some() => {
@@ -360,7 +376,7 @@ fn non_member(
             shutdown_advice(&report.node.server.address())
         ),
         NodeState::Serving(view) => format!(
-            "it is not a member of the cluster, and serves view {view}: once no configuration lists it, empty it before any other use ({HOW_TO_EMPTY}); if a force has abandoned it, stop it now, or a key can have two holders"
+            "it is not a member of the cluster, and serves view {view}: once no configuration lists it, {DELETE_STATE} before ringlock uses it again; if a force has abandoned it, do that now, or a key can have two holders"
         ),
         _ => "it is not a member of the cluster: if it is new, it joins when you apply a `ringlock plan` that adds it; if it has left, remove it from the configuration; otherwise follow \"Two clusters\" in the guide's Operations page".into(),
     }
@@ -371,7 +387,7 @@ pub(crate) fn shutdown_advice(address: &str) -> &'static str {
     if names_redis_cluster(address) {
         "its hash tag is no longer used, but keep its server running while that owns hash slots"
     } else {
-        "it can be shut down once no configuration lists it"
+        "it can be shut down once no configuration lists it, unless it has other data"
     }
 }
 
@@ -415,10 +431,7 @@ fn settling(left: Duration) -> String {
 
 fn sealed(name: &str, left: Option<Duration>) -> String {
     let expiry = left.map_or_else(String::new, |left| {
-        format!(
-            "; a router that has run since the seal cancels it in {}",
-            span(left)
-        )
+        format!("; any router cancels the seal in {}", span(left))
     });
     format!(
         "it grants nothing until its server has restarted{expiry}; `ringlock seal --undo {}` cancels it now, if the other serving nodes form a majority",
@@ -432,7 +445,7 @@ fn quarantined(left: Option<Duration>) -> String {
         || waits.into(),
         |left| {
             format!(
-                "{waits} for about {}, if a router has been connected to this server since its quarantine and the other nodes could vote",
+                "{waits} for about {}, if the other nodes can vote; then any router readmits it",
                 span(left)
             )
         },

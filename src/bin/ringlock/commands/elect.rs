@@ -17,7 +17,8 @@ use crate::output::Exit;
 /// This differs from exec in two ways. There is no time limit on waiting for the lock or on holding
 /// it. And if the lock is lost, the command receives --signal and has --grace to exit; ringlock
 /// then waits to be elected again and restarts the command. When the command exits on its own, or
-/// after SIGTERM, SIGINT or SIGQUIT, ringlock exits too.
+/// after SIGTERM, SIGINT or SIGQUIT, ringlock exits too. While the cluster is unreachable, it keeps
+/// trying, and warns on standard error in every output format.
 ///
 /// RINGLOCK_FENCE holds the term number, which increases with every term. `ringlock locks --key
 /// NAME` shows the leader and its note.

@@ -8,6 +8,7 @@ pub(crate) mod supervisor;
 mod tree;
 mod wire;
 
+use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
@@ -249,7 +250,7 @@ async fn attempt(
         signal = signals.end() => return Ok(ExitCode::from(killed_by(signal.as_raw()))),
     };
     loop {
-        let turn = run_round(options, &router, supervisor, &mut signals).await;
+        let turn = run_round(options, &router, supervisor, &mut signals, output).await;
         let is_next = options.run_mode == RunMode::Terms && !signals.exit_requested();
         if let Ok(RoundOutcome::Over { granted, lost, .. }) = &turn
             && let Some(lost) = lost.as_ref().filter(|_| is_next)
@@ -290,9 +291,11 @@ async fn run_round(
     router: &Router,
     supervisor: Supervisor,
     signals: &mut Signals,
+    output: Output,
 ) -> Result<RoundOutcome, Failure> {
     let guard = tokio::select! {
         locked = lock(options, router) => locked?,
+        never = report_outages(options, router, output), if options.run_mode == RunMode::Terms => match never {},
         signal = signals.end() => return Ok(RoundOutcome::Signalled(signal)),
     };
     let granted = (guard.fence(), guard.slot());
@@ -302,6 +305,19 @@ async fn run_round(
     };
     let (end, lost) = release(guard, outcome).await?;
     Ok(RoundOutcome::Over { granted, end, lost })
+}
+
+/// Warns once of each outage of the key's nodes. A candidate would otherwise look like a healthy standby.
+async fn report_outages(options: &Options, router: &Router, output: Output) -> Infallible {
+    let mut is_reported = false;
+    loop {
+        tokio::time::sleep(router.view().view_lease() / 2).await;
+        let error = router.inspect(options.key().as_bytes()).await.err();
+        if let Some(error) = error.as_ref().filter(|_| !is_reported) {
+            output.warn(&format!("cannot be elected, and will retry: {error:#}"));
+        }
+        is_reported = error.is_some();
+    }
 }
 
 fn report(

@@ -42,7 +42,8 @@ pub(crate) struct Options {
     replicas: Option<usize>,
 
     /// Promise that no abandoned node will ever serve a client with its current data: each is
-    /// stopped until this command has finished, and will be destroyed, or emptied before it restarts.
+    /// stopped until this command has finished, and no client reaches it again before ringlock's
+    /// state is deleted there.
     #[arg(long = "i-promise-they-never-return")]
     is_promised: bool,
 
@@ -151,7 +152,7 @@ async fn force(options: &Options, config: Config, output: Output) -> Result<Exit
              lock, and fencing tokens may decrease"
         );
         return Err(Failure::new(Exit::Usage, message).next(
-            "destroy these nodes, or ensure that they are emptied before they start; then add --i-promise-they-never-return",
+            "make sure that these servers stay stopped, or that ringlock's state is deleted there before any client reaches them; then add --i-promise-they-never-return",
         ));
     }
     if let Some(left) = options.left_without_view(&config).await? {

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::cluster::addresses::has_intact_majority;
 use crate::cluster::adoption::{adoption_problem, has_serving_majority};
-use crate::cluster::{Cluster, ClusterSnapshot, key_prefix};
+use crate::cluster::{Cluster, ClusterSnapshot, State, key_prefix};
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::{RESUME_ADVICE, refuse_memory, warn_if_outdated};
 use crate::interrupts::Interrupts;
@@ -123,7 +123,8 @@ pub(crate) fn check_members(snapshot: &ClusterSnapshot<'_>, output: Output) -> R
     const NEXT: &str = "correct what `ringlock doctor` reports, then run `ringlock readmit --wait`";
     let Some(problem) = adoption_problem(snapshot) else {
         for (report, (state, _)) in snapshot.server_reports.iter().zip(snapshot.states()) {
-            if state.is_unavailable() && snapshot.is_member(&report.name) {
+            if state == State::Pending || state.is_unavailable() && snapshot.is_member(&report.name)
+            {
                 let (name, state) = (&report.name, state.as_str());
                 output.note(&format!(
                     "warning: node {name} is {state}: see `ringlock status`"
@@ -216,9 +217,12 @@ fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<Init
         );
     }
     check_key_prefix(config, view)?;
-    let differences = snapshot
-        .with_cluster_names(config)
-        .differences(view.target());
+    let (mut config, pending) = (
+        snapshot.with_cluster_names(config),
+        snapshot.pending_nodes(),
+    );
+    config.nodes.retain(|it| !pending.contains(&&*it.name));
+    let differences = config.differences(view.target());
     if differences.is_empty() {
         return Ok(Some(InitReport::from_view(view)));
     }

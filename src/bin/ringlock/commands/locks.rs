@@ -23,7 +23,7 @@ use crate::table::table;
 ///
 /// Servers keep a key that is not released up to 10% of its TTL longer than shown.
 ///
-/// With a custom key_prefix, other clients' locks look like application data, and are not listed.
+/// With a custom key_prefix, other clients' locks look like application data, and are only counted.
 ///
 /// Without --key, every node is scanned. If the list may be incomplete, the command says so and
 /// exits with 8, or with 4 if a node was skipped.
@@ -58,6 +58,8 @@ struct Locks {
     locks: Vec<Lock>,
     /// Requested keys that hold data other than a lock.
     no_locks: Vec<NoLock>,
+    /// How many scanned entries of all nodes hold data or another client's lock.
+    skipped_entries: usize,
     /// Some nodes have, or may have, more keys than are listed.
     is_cut_short: bool,
     /// Why the list is incomplete, and what to do about it.
@@ -120,10 +122,18 @@ pub(crate) async fn run(
     warn_of_other_cluster(&snapshot, output);
     snapshot.remove_retired();
     warn_of_lost_entries(&snapshot, output);
-    let (keys, mut incomplete, mut skipped) = match &options.key {
+    let Scanned {
+        keys,
+        mut incomplete,
+        mut skipped,
+        skipped_entries,
+    } = match &options.key {
         Some(key) => {
             let key = Key::new(key.as_bytes()).map_err(ringlock::Error::from)?;
-            (vec![key], None, Vec::new())
+            Scanned {
+                keys: vec![key],
+                ..Scanned::default()
+            }
         }
         None => scan(&mut snapshot, options, output).await,
     };
@@ -147,6 +157,7 @@ pub(crate) async fn run(
     let locks = Locks {
         locks,
         no_locks: no_locks.collect(),
+        skipped_entries,
         is_cut_short: incomplete.is_some(),
         incomplete,
         skipped,
@@ -193,14 +204,18 @@ pub(crate) fn warn_of_other_cluster(snapshot: &ClusterSnapshot<'_>, output: Outp
 }
 
 /// The advice for a key that holds data other than a lock.
-pub(crate) const NO_LOCK: &str = "another program's data or lock is stored there, and ringlock leaves it alone: if it is a lock, release it through that program; if it is data, lock another key";
+pub(crate) const NO_LOCK: &str = "another program's data or lock is stored there, and ringlock leaves it alone: if it is data, lock another key; if it is a lock, release it through that program, or with `ringlock release KEY --force --foreign` if it is a short string";
 
-/// Returns the keys to list, the reason why there may be more, and the skipped nodes.
-async fn scan(
-    snapshot: &mut ClusterSnapshot<'_>,
-    options: &Options,
-    output: Output,
-) -> (Vec<Key>, Option<String>, Vec<Skipped>) {
+/// The keys to list, and what the list leaves out. See [`Locks`].
+#[derive(Default)]
+struct Scanned {
+    keys: Vec<Key>,
+    incomplete: Option<String>,
+    skipped: Vec<Skipped>,
+    skipped_entries: usize,
+}
+
+async fn scan(snapshot: &mut ClusterSnapshot<'_>, options: &Options, output: Output) -> Scanned {
     let mut skipped = snapshot.remove_unsuitable();
     let prefix = options
         .prefix
@@ -222,6 +237,12 @@ async fn scan(
     {
         output.note("warning: keys that this user's ACL denies were not checked");
     }
+    let skipped_entries = scans
+        .iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.skipped_entries)
+        .sum();
     let permits = scan_permits(snapshot, prefix, limit, until).await;
     let (mut keys, mut is_cut, mut is_unfinished) = (BTreeSet::new(), false, false);
     let permits = permits.into_iter().enumerate();
@@ -255,7 +276,12 @@ async fn scan(
         }
         (false, false) => None,
     };
-    (keys.into_iter().take(limit).collect(), incomplete, skipped)
+    Scanned {
+        keys: keys.into_iter().take(limit).collect(),
+        incomplete,
+        skipped,
+        skipped_entries,
+    }
 }
 
 /// Runs `search`, and prints a notice on a terminal if it is slow.
@@ -420,6 +446,7 @@ fn human(locks: &Locks) -> String {
     let table = match (locks.locks.is_empty(), locks.skipped.is_empty()) {
         (true, true) if locks.is_cut_short => "no lock was found".into(),
         (true, true) if !locks.no_locks.is_empty() => "no lock was found".into(),
+        (true, true) if locks.skipped_entries > 0 => "no lock of ringlock was found".into(),
         (true, true) => "nothing is locked".into(),
         (true, false) => "nothing is locked on the other nodes".into(),
         (false, _) => rows(&locks.locks),
@@ -445,6 +472,12 @@ fn notes(locks: &Locks) -> Vec<String> {
     let left_out =
         |Skipped { node, reason }: &Skipped| format!("node {node} was skipped: {reason}");
     let mut notes: Vec<String> = locks.skipped.iter().map(left_out).collect();
+    if locks.skipped_entries > 0 {
+        notes.push(format!(
+            "entries skipped as application data or other clients' locks: {}",
+            locks.skipped_entries
+        ));
+    }
     notes.extend(locks.incomplete.clone());
     notes
 }

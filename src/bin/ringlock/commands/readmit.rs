@@ -19,11 +19,10 @@ use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::{ProgressReporter, RENEWING};
 
-/// Readmit nodes that lost their data, when no long-running router does.
+/// Readmit nodes that lost their data, without waiting for a router to do it.
 ///
-/// A node that restarted empty is quarantined until every lock that it may have held has expired; a
-/// running router then readmits it. Processes that exit before max_ttl + view_lease, such as cron
-/// jobs, restart the wait each time, whereas this command can wait it out. It exits with 0 when the
+/// A node that restarted empty is quarantined until every lock that it may have held has expired. Any
+/// router that runs or connects then readmits it, and so does this command. It exits with 0 when the
 /// nodes are serving and no longer settling, and with 4 if some are unavailable. That does not show
 /// that another server can be restarted without losing leases: use `ringlock seal` for that.
 ///
@@ -180,7 +179,7 @@ fn readmit_failure(error: RebalanceError, router: &Router) -> Failure {
         // There is no membership change to resume or abort.
         RebalanceError::Blocked { nodes } if router.view().next().is_none() => {
             let next = if nodes.iter().all(|(_, it)| *it == Obstacle::Silent) {
-                "start it or correct what `ringlock doctor` reports, and repeat the command, or, if it is permanently lost or a force has abandoned it, run the commands that `ringlock status` prints"
+                "bring it back or continue without it, as `ringlock status` shows; then repeat the command"
             } else {
                 "correct what `ringlock status` reports for it, and repeat the command"
             };

@@ -38,6 +38,11 @@ pub(crate) struct Options {
     #[arg(long)]
     force: bool,
 
+    /// Also release another lock library's entry under a custom key_prefix. It cannot be told from
+    /// application data, so this deletes any short string at the key.
+    #[arg(long)]
+    foreign: bool,
+
     /// Release only the holders with this label, if several share the key. It is not an error if
     /// none has the label; the output names the holders that remain.
     #[arg(long, value_name = "LABEL")]
@@ -118,6 +123,13 @@ pub(crate) async fn run(
     locks::warn_of_other_cluster(&snapshot, output);
     snapshot.remove_retired();
     locks::warn_of_lost_entries(&snapshot, output);
+    if options.foreign {
+        let inspections = snapshot
+            .server_reports
+            .iter_mut()
+            .flat_map(|it| &mut it.seen);
+        inspections.for_each(|it| it.inspector.include_foreign_locks());
+    }
     let mut found = snapshot.find(std::slice::from_ref(&key)).await;
     let other_holders = retain_holder(&mut found.all, options.holder.as_deref());
     let entries = entries(&snapshot, &found.all);

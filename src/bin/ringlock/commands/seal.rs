@@ -398,7 +398,7 @@ fn human(sealed: &Sealed) -> String {
     }
     let nodes: Vec<String> = sealed.nodes.iter().map(|node| shell_quote(node)).collect();
     lines.push(format!(
-        "next: restart the server now; running routers cancel the seal if the server has not \
+        "next: restart the server now, with its data; running routers cancel the seal if the server has not \
          restarted in {}, and `ringlock seal --undo {}` does so at once\na router that is \
          already running readmits the node at once; without one the node waits for max_ttl",
         span(Duration::from_millis(sealed.lasts_ms)),

@@ -217,7 +217,7 @@ impl Identity {
         }
         let policy = self.fact("maxmemory_policy").unwrap_or("unknown");
         unsuitable(format!(
-            "maxmemory-policy is {policy}, which can evict ringlock's metadata: set it to noeviction or volatile-lru, and restart the server if it has evicted keys; or use another server"
+            "maxmemory-policy is {policy}, which can evict ringlock's metadata: set it to noeviction or volatile-lru, and if the server has evicted keys, restart it with its data (SHUTDOWN SAVE); or use another server"
         ))
     }
 

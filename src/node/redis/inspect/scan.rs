@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::node::redis::inspect::{Inspector, unexpected_reply};
+use crate::node::redis::inspect::{Found, Inspector, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value};
@@ -32,6 +32,8 @@ pub struct Scan {
     pub is_cut: bool,
     /// Whether keys were left out because the ACL denies them.
     pub has_denied_keys: bool,
+    /// How many keys were left out because they hold data or another client's lock.
+    pub skipped_entries: usize,
     search: Search,
 }
 
@@ -100,6 +102,7 @@ impl Inspector<'_> {
         let mut search = scan.search;
         let mut keys = BTreeSet::from_iter(scan.keys);
         let (mut rounds, mut has_denied_keys) = (0, scan.has_denied_keys);
+        let mut skipped_entries = scan.skipped_entries;
         while rounds < MAX_SCAN_ROUNDS {
             let Some((wanted, others)) = search.types.split_first() else {
                 break;
@@ -113,7 +116,7 @@ impl Inspector<'_> {
             rounds += 1 + usize::from(self.server.may_have_data()) * names.len() / 100;
             let listed = names.into_iter().filter_map(|name| self.server.key(name));
             keys.extend(
-                self.without_data(listed.collect(), &mut has_denied_keys)
+                self.without_data(listed.collect(), &mut has_denied_keys, &mut skipped_entries)
                     .await?,
             );
             if next == b"0" {
@@ -131,6 +134,7 @@ impl Inspector<'_> {
             keys,
             is_cut,
             has_denied_keys,
+            skipped_entries,
             search,
         })
     }
@@ -140,6 +144,7 @@ impl Inspector<'_> {
         &mut self,
         mut keys: Vec<Key>,
         has_denied_keys: &mut bool,
+        skipped_entries: &mut usize,
     ) -> Result<Vec<Key>, NodeError> {
         let server = self.server;
         if !server.may_have_data() || keys.is_empty() {
@@ -158,6 +163,10 @@ impl Inspector<'_> {
             *has_denied_keys |= keys.len() < listed;
         }
         let found = self.find(&keys).await?;
+        *skipped_entries += found
+            .iter()
+            .filter(|it| matches!(it, Found::NoLock))
+            .count();
         let locks = keys
             .into_iter()
             .zip(found)
@@ -182,6 +191,7 @@ impl Inspector<'_> {
             keys: Vec::new(),
             is_cut: true,
             has_denied_keys: false,
+            skipped_entries: 0,
             search,
         };
         self.continue_scan(begun).await

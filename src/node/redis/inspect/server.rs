@@ -167,6 +167,7 @@ impl Server {
         let opened = attempt.limit(opening).await;
         Ok(Inspector {
             server: self,
+            includes_foreign: false,
             exchange: Some(opened.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))?),
         })
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
 
+use crate::membership::change::exclusion_mark::{marked, marked_age};
 use crate::membership::change::requests::{quarantine, quarantine_with_view};
 use crate::membership::change::transition::Transition;
 use crate::membership::planned_restart::seal::{has_all_entries, is_sealed, unsealed};
@@ -25,6 +26,7 @@ use crate::membership::servers::placeholder::{
 };
 use crate::node::message::Request;
 use crate::node::message::{NodeState, NodeStatus, Nonce};
+use crate::quorum::majority;
 use crate::time::{Instant, with_drift_margin};
 
 /// The next step for a member whose server is quarantined under an unlisted nonce.
@@ -142,7 +144,9 @@ impl Transition {
             // M3: a server that keeps restarting is not admitted, and uses up no epochs.
             let stable_at = after(*since, expiry_wait(&self.view));
             let due = excluded.map(|(_, at)| after(*at, exclusion_wait(&self.view)).max(stable_at));
-            return Some(ReadmissionStep::Admit(due));
+            let credited =
+                observation.credited_end(marked_age(nonce, listed), exclusion_wait(&self.view));
+            return Some(ReadmissionStep::Admit(due.map(|due| due.min(credited))));
         }
         // M2: without a seal, the previous server may still be granting locks. A wait would prove
         // nothing until that server is excluded.
@@ -153,14 +157,73 @@ impl Transition {
         if !is_sealed(nonce) && observation.rules_out_clock_step() {
             return Some(ReadmissionStep::Admit(Some(*since)));
         }
-        let due = if is_sealed(nonce) {
+        let (start, wait) = if is_sealed(nonce) {
             // M10: the server has not restarted, and its seal expires.
-            after(*since, self.view.longest_ttl())
+            (*since, self.view.longest_ttl())
         } else {
             let watched = observation.watched_since.unwrap_or(*since);
-            after(watched.min(*since), expiry_wait(&self.view))
+            (watched.min(*since), expiry_wait(&self.view))
         };
-        Some(ReadmissionStep::Admit(Some(due)))
+        let credited = observation.credited_end(Some(Duration::ZERO), wait);
+        Some(ReadmissionStep::Admit(Some(
+            after(start, wait).min(credited),
+        )))
+    }
+
+    /// Returns the members whose wait has begun, and for which [`Self::on_quarantine_age`] is missing.
+    pub fn unknown_quarantine_ages(&self) -> Vec<String> {
+        let is_unknown = |(name, (_, due)): &(String, (Nonce, Option<Instant>))| {
+            let observation = &self.observations[name];
+            observation.age.is_none() && *due > observation.quarantined.as_ref().map(|it| it.1)
+        };
+        self.nonce_changes()
+            .into_iter()
+            .filter(is_unknown)
+            .map(|it| it.0)
+            .collect()
+    }
+
+    /// Records the answer to a PAST that was sent after the latest observations. `status` must be
+    /// requested after that answer, to show that it came from the same server.
+    pub fn on_quarantine_age(
+        &mut self,
+        now: Instant,
+        name: &str,
+        age: Duration,
+        status: &NodeStatus,
+    ) {
+        if let Some(observation) = self.observations.get_mut(name)
+            && observation.status.as_ref() == Some(status)
+        {
+            observation.age = Some((now, age));
+        }
+    }
+
+    /// Returns the request that stores the start of an excluded node's wait, if it is missing (M13).
+    pub(super) fn mark_exclusion(
+        &self,
+        node: NodeIndex,
+        now: Instant,
+        fresh: &mut impl FnMut() -> Nonce,
+    ) -> Option<Request> {
+        let (observation, listed) = (
+            self.observations.get(&self.view.member(node).name)?,
+            self.view.nonce(node),
+        );
+        let (status, (_, age)) = observation.status.as_ref().zip(observation.age)?;
+        let nonce = status.nonce.as_ref()?;
+        let is_waiting = excluded_at(listed).is_some()
+            && matches!(self.next_return_step(node)?, ReadmissionStep::Admit(Some(due)) if now < due);
+        // T1: a bootstrap or a force would have to replace the nonce again.
+        let voters = self.view.acceptors().len();
+        let is_undisputed = voters
+            - self
+                .obstacles(self.view.acceptors(), self.view.id().epoch)
+                .len()
+            >= majority(voters)
+            && QuarantineRecord::from_nonce(nonce).is_none_or(|it| !it.requirements.is_forced);
+        (is_waiting && is_undisputed && marked_age(nonce, listed).is_none())
+            .then(|| quarantine(status, marked(nonce, listed, age, &fresh())))
     }
 
     /// Starts the wait of each excluded node whose placeholder a majority now serves.
@@ -169,9 +232,15 @@ impl Transition {
             let listed = self.view.nonce(node);
             if excluded_at(listed).is_some_and(|epoch| self.has_majority_reached(epoch)) {
                 let name = self.view.member(node).name.clone();
-                let excluded = &mut self.observations.entry(name).or_default().excluded;
-                if excluded.as_ref().is_none_or(|(known, _)| known != listed) {
-                    *excluded = Some((Arc::clone(listed), now));
+                let observation = self.observations.entry(name).or_default();
+                if observation
+                    .excluded
+                    .as_ref()
+                    .is_none_or(|(known, _)| known != listed)
+                {
+                    // M13: an earlier age would date the exclusion too early.
+                    (observation.excluded, observation.age) =
+                        (Some((Arc::clone(listed), now)), None);
                 }
             }
         }

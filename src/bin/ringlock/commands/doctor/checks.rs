@@ -200,9 +200,9 @@ fn is_reached(server_report: &ServerReport<'_>, is_member: bool, report: &mut Re
         }
         _ => {
             let remedy = if is_member {
-                "start the server, or correct the url if it is mistyped; `ringlock status` shows the next steps"
+                "correct the url if it is mistyped; otherwise `ringlock status` shows how to bring the node back"
             } else {
-                "if the node has left the cluster, remove it from the configuration, and never start it with its data; otherwise start it"
+                "if the node has left the cluster, remove it from the configuration, and keep it stopped while it has ringlock's state; otherwise make it reachable"
             };
             report.fail("reachable", name, error.to_string(), remedy);
         }

@@ -5,7 +5,7 @@ use ringlock::{Config, Init};
 
 use crate::checklist::Report;
 use crate::cluster::{ClusterSnapshot, SPLIT_ADVICE, ServerReport, State, ViewState, is_split};
-use crate::output::HOW_TO_EMPTY;
+use crate::output::DELETE_STATE;
 
 /// Checks whether all servers serve one view.
 pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
@@ -33,7 +33,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
                     Some(address) => format!("set the node's url to {address}, or to another address of that server; if that server is gone, replace the node under a new name with `ringlock plan replace`"),
                     None if server_report.second_address_of(snapshot).is_some() => "if the node has moved, keep its old address closed until `ringlock plan move` has been applied".into(),
                     None if is_split => SPLIT_ADVICE.into(),
-                    None if state == State::Foreign => format!("point the node's url at its current server; if no other cluster uses this server, empty it ({HOW_TO_EMPTY}), and a running router readmits it"),
+                    None if state == State::Foreign => format!("point the node's url at its current server; if no other cluster uses this server, {DELETE_STATE}, and a running router readmits it"),
                     None => remedy.clone(),
                 };
                 report.fail("view", name, reason, remedy);
@@ -42,7 +42,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
                 }
             }
             State::Retired if is_split => report.warn("view", name, reason, SPLIT_ADVICE),
-            State::Retired => report.warn(
+            State::Pending | State::Retired => report.warn(
                 "view",
                 name,
                 reason,
@@ -113,7 +113,7 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
                 "view",
                 None,
                 format!("no configured node serves a view, and the stored view has other members: {unlisted}"),
-                "list those nodes and start them; for one that is permanently lost and does not run elsewhere, start an empty server at its address, or see `ringlock force --help`",
+                "list those nodes; `ringlock status` then shows how to bring them back, or to continue without them",
             ),
             Init::Never => report.fail(
                 "view",

@@ -256,6 +256,6 @@ fn class(state: State) -> &'static str {
         | State::Denied
         | State::Unsuitable
         | State::Foreign => "bad",
-        State::Retired => "retired",
+        State::Pending | State::Retired => "retired",
     }
 }

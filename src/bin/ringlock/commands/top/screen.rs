@@ -388,7 +388,7 @@ fn color(state: State) -> Color {
         | State::Denied
         | State::Unsuitable
         | State::Foreign => Color::Red,
-        State::Retired => Color::DarkGray,
+        State::Pending | State::Retired => Color::DarkGray,
     }
 }
 
