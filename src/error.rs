@@ -413,13 +413,11 @@ fn gave_up(
         }
         _ => 0,
     };
-    // The alternate form includes `last`, which names the key.
-    if !f.alternate()
-        && let Error::Contended { key, .. }
-        | Error::Exhausted { key, .. }
-        | Error::NoQuorum { key, .. }
-        | Error::Unconfirmed { key, .. }
-        | Error::TooSlow { key, .. } = last
+    if let Error::Contended { key, .. }
+    | Error::Exhausted { key, .. }
+    | Error::NoQuorum { key, .. }
+    | Error::Unconfirmed { key, .. }
+    | Error::TooSlow { key, .. } = last
     {
         write!(f, "{key}: ")?;
     }
@@ -734,7 +732,7 @@ mod tests {
             .find(|(error, _)| matches!(error, Error::TimedOut { .. }));
         let (error, _) = timed_out.unwrap();
         assert_eq!(error.to_string(), "k: gave up after 3 attempts in 2s");
-        let whole = "gave up after 3 attempts in 2s: k is held by another holder";
+        let whole = "k: gave up after 3 attempts in 2s: k is held by another holder";
         assert_eq!(format!("{error:#}"), whole);
     }
 }

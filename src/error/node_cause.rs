@@ -132,7 +132,7 @@ impl fmt::Display for Cause {
             Self::KeptOut(why) => why.fmt(f),
             Self::Quarantined { remaining } => write!(
                 f,
-                "lost its data and will be readmitted in {:?}, or sooner by another router",
+                "lost its data and will be readmitted in {:?}",
                 whole_millis(*remaining)
             ),
             Self::Failed(error) => error.fmt(f),

@@ -112,7 +112,7 @@ pub(crate) async fn connect_for(
                 // this loop needs no pause.
                 Err(error) if error.is_transient() && began.elapsed() < retry_for => {
                     // A wait without a limit never ends in an error that would say so.
-                    if retry_for == Duration::MAX && output.is_structured() {
+                    if retry_for == Duration::MAX {
                         output.warn(&format!("cannot connect, and will retry: {error:#}"));
                     }
                 }

@@ -60,10 +60,9 @@ fn another_candidate_takes_over() {
 #[test]
 fn an_unreachable_cluster_is_reported_in_every_format() {
     let mut testbed = Testbed::new(1, 1);
-    testbed.configure(&testbed.urls(), 1, "connect_timeout = '3s'");
     testbed.servers[0].kill();
     for (format, text) in [
-        ("table", "waiting for nodes"),
+        ("table", "warning: cannot connect"),
         ("json", r#"{"warning":"cannot connect"#),
         ("yaml", "warning: "),
     ] {

@@ -186,9 +186,9 @@ fn urls_take_names_and_settings_from_the_cluster() {
     let both = format!("{},{}", testbed.urls()[0], other.url());
     let run = testbed.run_in(&[("RINGLOCK_NODES", &both)], &["status", "--json"]);
     let json = run.json();
-    assert_eq!(run.code, 4, "{run:?}");
+    assert_eq!(run.code, 0, "{run:?}");
     assert!(
-        states(&json).iter().any(|(_, state)| *state == "retired"),
+        states(&json).iter().any(|(_, state)| *state == "pending"),
         "{json}"
     );
     // Changes take the settings from the cluster as well.

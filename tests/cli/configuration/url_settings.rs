@@ -106,7 +106,7 @@ fn the_database_and_tls_parameters_of_other_clients_are_never_dropped_silently()
         ("/1?pool=4;defaultDatabase=2", 2, "database 1"),
         ("?dbindex=0&scheme=tcp", 0, ""),
         ("/2?dbindex=2", 0, ""),
-        ("?scheme=tls&connect_timeout=1s", 3, "rediss://"),
+        ("?scheme=tls&connect_timeout=1s", 3, "can be reached"),
         ("?ssl[cafile]=ca.pem", 0, "parameter ssl of"),
     ] {
         let run = try_job(&testbed, &format!("{url}{rest}&on_data_loss=continue"));

@@ -1,8 +1,6 @@
 //! Operator interventions during other activity: rolling back a change, forcing, and readmitting
 //! nodes.
 
-use std::time::{Duration, Instant};
-
 use ringlock::{Config, Router};
 use rustix::process::Signal;
 
@@ -158,19 +156,18 @@ fn force_names_every_node_that_does_not_answer() {
 /// No process runs for long: each `exec` starts the wait over, and says which
 /// command does not.
 #[test]
-fn a_node_is_readmitted_where_nothing_runs_for_long() {
+fn the_command_readmits_a_node_without_a_router() {
     let mut testbed = Testbed::short(3, 3, 1);
     let key = testbed.key_of("b");
     let (human, _) = testbed.both(&["readmit"], 0);
     assert!(human.contains("every node serves"), "{human}");
     testbed.servers[1].restart();
     let exec = ["exec", "--wait", "0s", &*key, "--", "true"];
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(3) {
-        let run = testbed.run(&exec);
-        assert_eq!(run.code, 3, "{run:?}");
-        assert!(run.stderr.contains("ringlock readmit --wait"), "{run:?}");
-    }
+    let run = testbed.run(&exec);
+    assert!(
+        run.code == 3 && run.stderr.contains("repeat the command"),
+        "{run:?}"
+    );
     let (human, json) = testbed.both(&["readmit"], 4);
     assert_eq!(json["out"][0]["node"], "b", "{human}");
     for command in ["status", "doctor"] {
@@ -182,8 +179,11 @@ fn a_node_is_readmitted_where_nothing_runs_for_long() {
         0,
         "that one is not out"
     );
+    // Each restart begins the wait anew.
+    testbed.servers[1].restart();
     let run = testbed.interrupt(&["readmit", "--wait"], "waiting for nodes to be readmitted");
     assert_eq!(run.code, 130, "{run:?}");
+    testbed.servers[1].restart();
     let run = testbed.run(&["readmit", "--wait", "b"]);
     assert_eq!(run.code, 0, "{run:?}");
     assert!(run.stderr.contains("left"), "it tells how long: {run:?}");

@@ -154,7 +154,7 @@ fn a_node_joins_and_a_dead_one_is_replaced() {
     // It comes back empty, and is not a member.
     testbed.servers[2].spawn();
     let (human, json) = testbed.both(&["status"], 4);
-    assert_eq!(states(&json)[2], ("c", "retired"), "{human}");
+    assert_eq!(states(&json)[2], ("c", "pending"), "{human}");
     assert_eq!(testbed.run(&["locks"]).code, 0);
     let (human, _) = testbed.both(&["doctor"], 4);
     assert!(

@@ -8,7 +8,6 @@ use ringlock_test_support::{RedisCluster, RedisServer};
 use serde_json::Value;
 
 use crate::support::operator::succeed;
-use crate::support::servers::save;
 use crate::support::testbed::{JOINT, SHORT};
 use crate::support::testbed::{Job, Testbed, until};
 
@@ -211,8 +210,8 @@ fn a_demoted_member_does_not_keep_processes_from_connecting() {
 }
 
 #[test]
-fn a_former_primary_is_readmitted_after_the_restart_that_status_advises() {
-    let mut testbed = Testbed::new(4, 1);
+fn a_former_primary_is_readmitted_after_the_step_that_status_advises() {
+    let testbed = Testbed::new(4, 1);
     let target = Target::new(testbed.servers[0].socket());
     let virtual_ip = Proxy::on(testbed.folder.path().join("a"), target.clone(), Mode::Pass);
     let mut urls = testbed.urls();
@@ -223,9 +222,10 @@ fn a_former_primary_is_readmitted_after_the_restart_that_status_advises() {
     succeed(&testbed, "ringlock readmit --wait");
     target.set(testbed.servers[0].socket());
     let (text, _) = testbed.both(&["status"], 4);
-    assert!(text.contains("restart the server"), "{text}");
-    save(&testbed.servers[0]);
-    testbed.servers[0].restart();
+    assert!(text.contains("delete ringlock's state"), "{text}");
+    redis::Cmd::del(&["ringlock!id", "ringlock!m", "ringlock!c"])
+        .exec(&mut testbed.servers[0].client())
+        .unwrap();
     succeed(&testbed, "ringlock readmit --wait && ringlock status");
 }
 

@@ -87,19 +87,19 @@ fn a_named_node_is_waited_for_although_no_node_serves() {
 #[test]
 fn a_node_that_stalls_in_quarantine_is_waited_for_up_to_the_patience() {
     let mut testbed = Testbed::with_times(3, 3, 1, "max_ttl = \"3s\"\nview_lease = \"300ms\"");
-    testbed.servers[2].restart();
-    let stall = |patience| {
+    let stall = |testbed: &mut Testbed, patience| {
+        testbed.servers[2].restart();
         let command = ["readmit", "--wait", "--patience", patience];
         let mut running = testbed.begin(&command, "waiting for nodes to be readmitted");
         testbed.servers[2].freeze();
         running.wait_for("c does not answer");
         running
     };
-    let run = stall("1s").end();
+    let run = stall(&mut testbed, "1s").end();
     assert_eq!(run.code, 4, "{run:?}");
     testbed.servers[2].thaw();
 
-    let running = stall("60s");
+    let running = stall(&mut testbed, "60s");
     testbed.servers[2].thaw();
     let run = running.end();
     assert_eq!(run.code, 0, "{run:?}");

@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use ringlock_test_support::wait_until;
+
 use crate::support::operator::succeed;
 use crate::support::servers::restart_with_data;
-use crate::support::testbed::{Testbed, until};
+use crate::support::testbed::Testbed;
 
 const TIMES: &str = "max_ttl = \"4s\"\nview_lease = \"2s\"";
 const QUARANTINE: Duration = Duration::from_secs(6);
@@ -23,7 +25,7 @@ fn serves(testbed: &Testbed) -> bool {
 }
 
 fn run_jobs_until_it_serves(testbed: &Testbed) {
-    until("a job readmits the node", || {
+    wait_until(3 * QUARANTINE, "a job readmits the node", || {
         run_job(testbed) == 0 && serves(testbed)
     });
 }

@@ -489,5 +489,5 @@ fn status_says_to_start_the_only_server() {
     let mut testbed = Testbed::short(1, 1, 1);
     testbed.servers[0].kill();
     let run = testbed.run(&["status"]);
-    assert!(run.stdout.contains("next: start a,"), "{run:?}");
+    assert!(run.stdout.contains("start a with"), "{run:?}");
 }

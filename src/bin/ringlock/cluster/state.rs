@@ -17,7 +17,7 @@ use ringlock::proto::membership::view::View;
 use ringlock::proto::node::evictions::has_evicted_since_stamp;
 use ringlock::proto::node::message::NodeState;
 use ringlock::proto::time::with_drift_margin;
-use ringlock::{NodeError, NodeErrorKind, ViewId};
+use ringlock::{Config, NodeError, NodeErrorKind, ViewId};
 use serde::Serialize;
 
 use crate::cluster::adoption::awaits_view;
@@ -172,13 +172,15 @@ impl ClusterSnapshot<'_> {
         states.collect()
     }
 
-    /// Returns the names of the configured nodes that have yet to join.
-    pub(crate) fn pending_nodes(&self) -> Vec<&str> {
-        let nodes = self.server_reports.iter().zip(self.states());
-        nodes
-            .filter(|(_, (state, _))| *state == State::Pending)
-            .map(|(report, _)| &*report.name)
-            .collect()
+    /// Returns what the cluster should match now: `config` without the nodes that have yet to join.
+    pub(crate) fn expected_config(&self, config: &Config) -> Config {
+        let mut config = self.with_cluster_names(config);
+        for (report, (state, _)) in self.server_reports.iter().zip(self.states()) {
+            config
+                .nodes
+                .retain(|it| state != State::Pending || it.name != report.name);
+        }
+        config
     }
 
     /// Returns why the user may not lock keys on this server, although it may on another. A user

@@ -217,12 +217,7 @@ fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<Init
         );
     }
     check_key_prefix(config, view)?;
-    let (mut config, pending) = (
-        snapshot.with_cluster_names(config),
-        snapshot.pending_nodes(),
-    );
-    config.nodes.retain(|it| !pending.contains(&&*it.name));
-    let differences = config.differences(view.target());
+    let differences = snapshot.expected_config(config).differences(view.target());
     if differences.is_empty() {
         return Ok(Some(InitReport::from_view(view)));
     }

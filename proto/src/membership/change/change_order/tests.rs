@@ -86,7 +86,7 @@ fn each_change_has_its_order() {
     );
     check(
         replace_d,
-        r#"add [[node]] with name = "e", url = "memory://e" | APPLY | remove [[node]] "d" | [[node]] "e": set anchor = "d" | shut down the server of node d, memory://d"#,
+        r#"add [[node]] with name = "e", url = "memory://e" | APPLY | remove [[node]] "d" | [[node]] "e": set anchor = "d" | shut down the server of node d, memory://d, unless it has other data"#,
     );
     check(
         |to| set_hosts(to, "1124"),
@@ -115,7 +115,7 @@ fn another_login_goes_first_and_refusals_pause() {
         r#"remove [[node]] "d""#,
         r#"[[node]] "e": set anchor = "d""#,
         r#"[router]: set on_mismatch = "refuse""#,
-        "shut down the server of node d, memory://d",
+        "shut down the server of node d, memory://d, unless it has other data",
     ];
     assert_eq!(steps(&deployment, replace_d), expected.join(" | "));
     assert_eq!(steps(&deployment, |_| {}), "APPLY");

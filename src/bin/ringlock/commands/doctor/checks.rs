@@ -366,7 +366,7 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
         |until| format!("after a total data loss before {until}, run `ringlock raise-fences` if tokens have fallen"),
     );
     report.ok("fences", None, fences);
-    let config = snapshot.with_cluster_names(config);
+    let config = snapshot.expected_config(config);
     let topologies = [Some(view.topology()), view.next()];
     let differences = topologies.into_iter().flatten();
     let mut differences: Vec<_> = differences.map(|one| config.differences(one)).collect();
