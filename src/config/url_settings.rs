@@ -6,7 +6,7 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
-use crate::config::{Config, RouterConfig, expand_variables, parse_duration};
+use crate::config::{Config, OnDataLoss, RouterConfig, expand_variables, parse_duration};
 use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::topology::Topology;
 
@@ -247,28 +247,34 @@ impl Config {
         topology
     }
 
-    /// The advice for applying `on_data_loss = "continue"` to a server that already has a cluster.
-    pub const THROWAWAY_REMEDY: &str = "a server that already has a cluster keeps its stored setting, so use another database there, or flush that one if its data is disposable";
-
-    /// Returns how to avoid the wait of a first start, in the terms of this configuration's source.
-    pub(crate) fn how_to_skip_waits(&self) -> String {
-        let (once, always) = match self.url_settings {
-            Some(_) => (
-                "the URL parameter init=now",
-                "the URL parameter on_data_loss=continue",
-            ),
-            None if self.origin.file().is_some() => (
-                "init = \"now\" under [router]",
-                "on_data_loss = \"continue\" under [router]",
-            ),
-            None => (
-                "Init::Now, by RouterBuilder::init",
-                "RouterBuilder::on_data_loss(OnDataLoss::Continue)",
-            ),
+    /// Returns how to avoid all waits on throwaway servers, in the terms of this configuration's source.
+    pub fn throwaway_advice(&self) -> String {
+        const RESET: &str = "use another database, or flush this one if its data is disposable";
+        if self.router.on_data_loss == OnDataLoss::Continue {
+            return format!(
+                "an earlier start without on_data_loss=continue has stored this wait: on a throwaway server, {RESET}"
+            );
+        }
+        let setting = match self.url_settings {
+            Some(_) => "the URL parameter on_data_loss=continue",
+            None if self.origin.file().is_some() => "on_data_loss = \"continue\" under [router]",
+            None => "RouterBuilder::on_data_loss(OnDataLoss::Continue)",
         };
         format!(
-            "if this cluster has never granted a lock, skip the wait with `ringlock init --now`, or use {once} for this one start; with throwaway servers in development or CI, {always} skips every such wait ({})",
-            Self::THROWAWAY_REMEDY
+            "with throwaway servers in development or CI, {setting} skips every such wait (to apply it to this server, also {RESET})"
+        )
+    }
+
+    /// Returns how to avoid the wait of a first start, in the same terms.
+    pub(crate) fn how_to_skip_waits(&self) -> String {
+        let once = match self.url_settings {
+            Some(_) => "the URL parameter init=now",
+            None if self.origin.file().is_some() => "init = \"now\" under [router]",
+            None => "Init::Now, by RouterBuilder::init",
+        };
+        format!(
+            "if this cluster has never granted a lock, skip the wait with `ringlock init --now`, or use {once} for this one start; {}",
+            self.throwaway_advice()
         )
     }
 }

@@ -99,22 +99,26 @@ impl Connector {
         let handles = registry.members(&view)?;
         config_check::check_min_replicas(config, &view)?;
         config_check::report(config, known, &view, &seeds, registry);
-        let leases = leases.upgrade().ok_or(Error::Closed)?;
-        let nodes = ViewNodes::new(view, handles, Arc::default())
-            .with_node_timeout(config.router.node_timeout);
-        leases.membership.set_connected(nodes, known.clone());
-        reconciler::start(&leases.membership, &leases.executor);
-        let in_effect = config.router.clone().key_prefix(registry.key_prefix());
-        leases.set_connected(in_effect.reserved_keys());
-        let nodes = leases.nodes();
-        drop(leases);
         let is_out = |name| seeds.status(name).is_some_and(|it| it.served().is_none());
-        if options.readmits
-            && seeds.can_vote(&nodes.view)
-            && nodes.view.members().any(|it| is_out(&it.name))
-        {
+        let readmits =
+            options.readmits && seeds.can_vote(&view) && view.members().any(|it| is_out(&it.name));
+        let nodes = {
+            let leases = leases.upgrade().ok_or(Error::Closed)?;
+            let nodes = ViewNodes::new(view, handles, Arc::default())
+                .with_node_timeout(config.router.node_timeout);
+            leases.membership.set_connected(nodes, known.clone());
+            reconciler::start(&leases.membership, &leases.executor);
+            leases.nodes()
+        };
+        // Before any call of a lazy router, whose process may exit after that call.
+        if readmits {
             reconciler::take_due_steps(&nodes).await;
         }
+        let in_effect = config.router.clone().key_prefix(registry.key_prefix());
+        leases
+            .upgrade()
+            .ok_or(Error::Closed)?
+            .set_connected(in_effect.reserved_keys());
         Ok(())
     }
 

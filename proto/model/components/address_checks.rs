@@ -91,11 +91,15 @@ fn holds(mutant: Option<Mutant>, plan: Plan) -> bool {
 /// The first of three nodes has a new server. Returns true if the router stops that node's former
 /// primary and nothing else, whichever address leads to whichever server of the earlier view.
 fn stops_only_the_former_primary(mutant: Option<Mutant>, plan: Plan) -> bool {
-    let earlier = earlier_view_of(Plan {
+    let topology = Plan {
         nodes: (0, 3),
         ..plan
-    });
-    let mut nonces = earlier.nonces();
+    }
+    .topology();
+    let mut nonces = (0..3)
+        .map(|it| (name(it).into(), name(it).into()))
+        .collect();
+    let earlier = View::stable(1, topology, &nonces).unwrap();
     nonces.insert(name(0).into(), "successor".into());
     let view = View::stable(earlier.id().epoch + 2, earlier.topology().clone(), &nonces).unwrap();
     let mut pairs = view

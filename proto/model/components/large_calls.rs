@@ -165,7 +165,13 @@ impl Model for Scenario {
             tick: 0,
             head: profile(PERMITS, Some(Duration::ZERO)).id(0, 0),
             noticed: [None; STREAMS],
-            streams: std::array::from_fn(|_| Stream::Holding { since: 0 }),
+            streams: std::array::from_fn(|stream| {
+                if self.is_nested && stream == 1 {
+                    Stream::Waiting { since: 0 }
+                } else {
+                    Stream::Holding { since: 0 }
+                }
+            }),
             long_hold_ended: self.is_nested.then_some(0),
             claim: Claim::default(),
             seen: Default::default(),

@@ -348,6 +348,7 @@ pub(crate) const DURABLE_ALONE: Scenario = Scenario {
 };
 
 each_holds! {
+    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     short_lived_processes_readmit_a_node: SHORT_LIVES,
     a_stalled_leader_breaks_no_claim: STALLED_LEADER,
     an_empty_member_of_two_breaks_no_claim: EMPTY_MEMBER_OF_TWO,

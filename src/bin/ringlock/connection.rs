@@ -100,11 +100,16 @@ pub(crate) async fn connect_for(
     let (began, retry_for) = (Instant::now(), limit);
     let limit = limit.saturating_add(config.router.connect_timeout + DIAGNOSIS_MARGIN);
     let (progress, waits) = watch::channel(None);
+    let advice = format!(
+        "if this cluster has never granted a lock, `{init_command}` skips the wait; {}",
+        config.throwaway_advice()
+    );
     let connect = async {
+        let mut is_reported = false;
         loop {
             let builder = RouterBuilder::from(config.clone());
             match builder
-                .on_progress(announcer(progress.clone(), init_command.into(), output))
+                .on_progress(announcer(progress.clone(), advice.clone(), output))
                 .connect()
                 .await
             {
@@ -112,7 +117,7 @@ pub(crate) async fn connect_for(
                 // this loop needs no pause.
                 Err(error) if error.is_transient() && began.elapsed() < retry_for => {
                     // A wait without a limit never ends in an error that would say so.
-                    if retry_for == Duration::MAX {
+                    if retry_for == Duration::MAX && !std::mem::replace(&mut is_reported, true) {
                         output.warn(&format!("cannot connect, and will retry: {error:#}"));
                     }
                 }
@@ -158,7 +163,7 @@ error if may_be_failing_over(&error) => Failure::from(error)
 /// bootstrap has left to `remaining`.
 fn announcer(
     remaining: watch::Sender<Option<Duration>>,
-    init_command: String,
+    first_start_advice: String,
     output: Output,
 ) -> impl Fn(&ConnectProgress) + Send + Sync {
     let (began, is_unreachable_reported) = (Instant::now(), AtomicBool::new(false));
@@ -174,7 +179,7 @@ fn announcer(
             }
         };
         if is_news && matches!(progress, ConnectProgress::FirstStart { .. }) {
-            output.note(&format!("ringlock: {progress}; if this cluster has never granted a lock, `{init_command}` skips the wait; with throwaway servers in development or CI, the setting on_data_loss=continue skips every such wait ({})", Config::THROWAWAY_REMEDY));
+            output.note(&format!("ringlock: {progress}; {first_start_advice}"));
         } else if is_news {
             output.note(&format!("ringlock: {progress}"));
         }

@@ -179,7 +179,7 @@ impl From<Error> for Failure {
                 "compare the views with `ringlock status` before you change any server",
             ),
             error if lacks_data(error) => failure.next(
-                "`ringlock status` shows how long the node waits; repeat the command after that, or raise --wait",
+                "the node needs no repair: repeat the command with a --wait that outlasts its quarantine",
             ),
             _ => failure.next("check each node with `ringlock doctor`"),
         }

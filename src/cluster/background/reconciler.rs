@@ -73,8 +73,8 @@ use crate::cluster::registry::NodeRegistry;
 
 use crate::cluster::background::restart_task::RestartTask;
 use crate::cluster::background::timing::{
-    MAX_BACKOFF_EXPONENT, MAX_PROPOSAL_DELAY, MIN_POLL_INTERVAL, ProposalTimer, any_reconnects,
-    idle_interval, proposal_jitter,
+    MAX_BACKOFF_EXPONENT, MAX_URGENT_PROPOSAL_DELAY, MIN_POLL_INTERVAL, ProposalTimer,
+    any_reconnects, idle_interval, proposal_jitter,
 };
 use crate::cluster::background::{address_check, locked_out, observations};
 use crate::cluster::control::{driver, proposer};
@@ -108,6 +108,8 @@ struct Reconciler {
     bootstrap: RestartTask,
     /// The nodes whose readmission wait has already been logged.
     announced: Vec<String>,
+    /// Whether this router has ever had to wait for a readmission.
+    has_waited: bool,
 }
 
 /// Spawns the reconciler. The task is aborted when `membership` is dropped.
@@ -124,7 +126,7 @@ pub(crate) fn start(membership: &Arc<Membership>, executor: &Executor) {
 /// Waits for those steps of a readmission that are due now. A process that exits soon after its connect
 /// would otherwise never take them (M13).
 pub(crate) async fn take_due_steps(view_nodes: &ViewNodes) {
-    let deadline = clock::now() + view_nodes.refresh_timeout() + MAX_PROPOSAL_DELAY;
+    let deadline = clock::now() + 2 * view_nodes.refresh_timeout();
     while view_nodes
         .refresh
         .poll(Some(deadline))
@@ -155,6 +157,7 @@ impl Reconciler {
             proposal_timer: ProposalTimer::default(),
             bootstrap: RestartTask::default(),
             announced: Vec::new(),
+            has_waited: false,
         }
     }
 
@@ -215,15 +218,7 @@ impl Reconciler {
             // the list on an error, or they would never see that error.
             let checked = checked.inspect_err(|_| view_nodes.set_returning(Vec::new()));
             let error = checked.as_ref().err().cloned();
-            let mut next_step = checked.unwrap_or_default();
-            // M2: the wait begins only when a poll has found the exclusion on a majority.
-            if next_step
-                .newer
-                .as_ref()
-                .is_some_and(|(view, _)| is_exclusion(view))
-            {
-                (next_step.due, next_step.has_more) = (Some(clock::now()), true);
-            }
+            let next_step = checked.unwrap_or_default();
             let made_progress = next_step.made_progress || next_step.newer.is_some();
             // Back off while requested checks achieve nothing. Otherwise, during an outage, failing
             // calls would make every router poll every node at the maximum rate.
@@ -419,7 +414,11 @@ impl Reconciler {
     /// router must reject the view's key prefix (C12) or `on_data_loss` setting (A3).
     fn follow(&self, view: View) -> Result<NextStep, Error> {
         let handles = self.registry.members(&view)?;
+        // M2: the wait begins only when a poll has found the exclusion on a majority.
+        let has_more = is_exclusion(&view);
         Ok(NextStep {
+            has_more,
+            due: has_more.then(clock::now),
             newer: Some((view, handles)),
             ..NextStep::default()
         })
@@ -510,11 +509,19 @@ impl Reconciler {
         match stepped.next {
             // A request changed a node's state, so poll again before choosing the next step.
             None => next_step.due = Some(now + MIN_POLL_INTERVAL),
-            Some(Action::Wait { until, .. }) => next_step.due = Some(until),
+            Some(Action::Wait { until, .. }) => {
+                (next_step.due, self.has_waited) = (Some(until), true)
+            }
             Some(Action::Propose(view)) => {
                 // M2: all routers reach this step at about the same time. Without jitter, their
                 // ballots would keep preempting each other.
-                let jitter = proposal_jitter(&view_nodes.view, &view);
+                // A router that has not waited with the others is not in step with them.
+                let is_latecomer = !self.has_waited && view.nonces() != view_nodes.view.nonces();
+                let jitter = if is_latecomer {
+                    MAX_URGENT_PROPOSAL_DELAY
+                } else {
+                    proposal_jitter(&view_nodes.view, &view)
+                };
                 next_step.due = self.proposal_timer.pending_until(now, jitter);
                 if next_step.due.is_none() {
                     return self.propose(view_nodes, *view).await;

@@ -28,7 +28,7 @@ pub(crate) const MAX_PROPOSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// The maximum delay before an urgent proposal: readmitting a sealed node, excluding a node that
 /// lost its data (which starts its wait), or any proposal with `on_data_loss = "continue"`.
-const MAX_URGENT_PROPOSAL_DELAY: Duration = Duration::from_millis(50);
+pub(crate) const MAX_URGENT_PROPOSAL_DELAY: Duration = Duration::from_millis(50);
 
 /// A timer that delays a proposal by a random time.
 #[derive(Debug, Default)]

@@ -9,9 +9,12 @@ fn is_ignorable(name: &str) -> bool {
     !chooses && !logins.any(|login| name.contains(login))
 }
 
-/// Returns `name` in lowercase and without separators, with `tls` for `ssl` and `db` for `database`.
+/// Returns `name` in lowercase and without separators, with `tls` for `ssl` and `db` for `database`. Of
+/// a nested name such as `parameters[database]`, only the last part counts.
 fn normalize(name: &str) -> String {
-    let name = name.replace(['_', '-', '.'], "").to_ascii_lowercase();
+    let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy();
+    let name = name.rsplit('[').next().unwrap_or_default();
+    let name = name.replace(['_', '-', '.', ']'], "").to_ascii_lowercase();
     name.replace("ssl", "tls").replace("database", "db")
 }
 

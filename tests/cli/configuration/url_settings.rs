@@ -104,6 +104,7 @@ fn the_database_and_tls_parameters_of_other_clients_are_never_dropped_silently()
     for (rest, code, text) in [
         ("?dbindex=2", 2, "database 0"),
         ("/1?pool=4;defaultDatabase=2", 2, "database 1"),
+        ("?parameters%5Bdatabase%5D=2", 2, "database 0"),
         ("?dbindex=0&scheme=tcp", 0, ""),
         ("/2?dbindex=2", 0, ""),
         ("?scheme=tls&connect_timeout=1s", 3, "can be reached"),

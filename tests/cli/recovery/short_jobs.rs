@@ -24,6 +24,12 @@ fn serves(testbed: &Testbed) -> bool {
         .unwrap()
 }
 
+fn age_quarantine(testbed: &Testbed, seconds: i64) {
+    redis::Cmd::hincr("ringlock!m", "since", -1000 * seconds)
+        .exec(&mut testbed.servers[2].client())
+        .unwrap();
+}
+
 fn run_jobs_until_it_serves(testbed: &Testbed) {
     wait_until(3 * QUARANTINE, "a job readmits the node", || {
         run_job(testbed) == 0 && serves(testbed)
@@ -46,10 +52,7 @@ fn the_second_job_runs() {
     let mut testbed = Testbed::with_times(3, 3, 1, TIMES);
     testbed.servers[2].restart();
     assert_eq!(run_job(&testbed), 3);
-    // Makes the quarantine a minute older.
-    redis::Cmd::hincr("ringlock!m", "since", -60_000)
-        .exec(&mut testbed.servers[2].client())
-        .unwrap();
+    age_quarantine(&testbed, 60);
     assert_eq!(run_job(&testbed), 0);
 }
 
@@ -63,5 +66,40 @@ fn jobs_end_a_seal_whether_or_not_its_server_restarts() {
         }
         assert_eq!(run_job(&testbed), 3);
         run_jobs_until_it_serves(&testbed);
+    }
+}
+
+#[tokio::test]
+async fn two_lazy_routers_with_one_call_each_readmit_a_replica() {
+    let mut testbed = Testbed::with_times(3, 3, 3, TIMES);
+    testbed.servers[2].restart();
+    for _ in 0..2 {
+        let config = ringlock::Config::load(testbed.file()).unwrap();
+        let router = ringlock::Router::connect_lazy(config).unwrap();
+        drop(router.acquire("k").await.unwrap());
+        router.shutdown().await;
+        age_quarantine(&testbed, 60);
+    }
+    wait_until(QUARANTINE, "the node serves", || serves(&testbed));
+}
+
+#[test]
+fn a_job_leaves_the_nonce_alone_while_an_earlier_version_may_be_waiting() {
+    let mut testbed = Testbed::with_times(3, 3, 1, "");
+    testbed.servers[2].restart();
+    assert_eq!(run_job(&testbed), 3);
+    let client = || testbed.servers[2].client();
+    let nonce = || {
+        redis::Cmd::hget("ringlock!m", "nonce")
+            .query::<String>(&mut client())
+            .unwrap()
+    };
+    let unmarked = nonce().rsplit_once('@').unwrap().1.to_owned();
+    redis::Cmd::hset("ringlock!m", "nonce", &unmarked)
+        .exec(&mut client())
+        .unwrap();
+    for (seconds, is_overdue) in [(20, false), (40, true)] {
+        age_quarantine(&testbed, seconds);
+        assert_eq!((run_job(&testbed), nonce() != unmarked), (3, is_overdue));
     }
 }

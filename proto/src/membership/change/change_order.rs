@@ -42,6 +42,8 @@ pub struct ChangeOrder {
     pub moving_to_sentinels: Vec<String>,
     /// The topology that the files describe when the plan is applied.
     pub interim: Topology,
+    /// Whether the only edits are new nodes, which the cluster's checks accept before they join.
+    pub only_adds_nodes: bool,
     /// Whether any edit has a URL.
     pub has_new_urls: bool,
     /// The edits after the plan has been applied.
@@ -79,7 +81,12 @@ impl ChangeOrder {
             names_sentinels(&new.address)
                 && find_node(from, &new.name).is_some_and(|old| old.address != new.address)
         });
+        let mut kept = interim.clone();
+        kept.nodes.retain(|it| find_node(from, &it.name).is_some());
         Self {
+            only_adds_nodes: after.is_empty()
+                && kept.agrees_with(from)
+                && interim.nodes.len() > from.nodes.len(),
             has_new_urls: to
                 .nodes
                 .iter()

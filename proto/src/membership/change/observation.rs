@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::membership::change::exclusion_mark::is_mark_of;
 use crate::membership::planned_restart::seal::is_sealed;
+use crate::membership::servers::placeholder::excluded_at;
 use crate::node::message::{Incarnation, NodeState, NodeStatus, Nonce};
 use crate::time::{Instant, certainly_passed, with_drift_margin};
 
@@ -18,6 +19,8 @@ pub(crate) struct NodeObservation {
     /// When the age of the quarantine was received, and that age by the server's clock. It was read
     /// under the current nonce, and after `excluded` was set.
     pub(crate) age: Option<(Instant, Duration)>,
+    /// Whether the node was observed before its exclusion.
+    pub(crate) was_listed: bool,
     /// The highest epoch that the node was seen to serve as a member.
     pub(crate) reached: u32,
     /// The placeholder that the view lists for the node, and when a majority was first seen to
@@ -43,6 +46,7 @@ impl NodeObservation {
         listed: Option<&Nonce>,
         status: Option<NodeStatus>,
     ) {
+        self.was_listed |= listed.is_some_and(|it| excluded_at(it).is_none());
         if status != self.status {
             self.age = None;
         }

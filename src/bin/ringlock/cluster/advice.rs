@@ -130,10 +130,10 @@ impl Advice {
             Some(lost.cloned().collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty())
         };
         let managed = names(true).map(|names| format!(
-            "next: wait for the automatic failover of {names}, and until then do not restart a primary that has a replica, which would overwrite the replica's data; if none comes, check the sentinels or Redis Cluster servers in the urls first: a primary that they do not report may still be granting locks"
+            "next: wait for the automatic failover of {names}, and until then do not restart a primary that has a replica, which would overwrite the replica's data; if none comes, check the sentinels or Redis Cluster servers in the urls first: a primary that they do not report may still be granting locks; start a stopped primary that has no replica with whatever data is left"
         ));
         let others = names(false).map(|names| format!(
-            "next: unless it has a replica, start {names} with whatever data is left; with a replica, fail over instead, because a restart would overwrite the replica's data; if it is running, see `ringlock doctor`"
+            "next: unless it has a replica, start {names} with whatever data is left; with a replica, fail over instead (see \"Changed addresses\" in the guide's Operations page), because a restart would overwrite the replica's data; if it is running, see `ringlock doctor`"
         ));
         managed.into_iter().chain(others)
     }

@@ -474,7 +474,7 @@ fn notes(locks: &Locks) -> Vec<String> {
     let mut notes: Vec<String> = locks.skipped.iter().map(left_out).collect();
     if locks.skipped_entries > 0 {
         notes.push(format!(
-            "entries skipped as application data or other clients' locks: {}",
+            "entries skipped on all nodes that may be data or other clients' locks: {}",
             locks.skipped_entries
         ));
     }

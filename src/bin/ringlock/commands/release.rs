@@ -341,6 +341,14 @@ fn human(released: &Released) -> String {
     let (key, held) = (&released.key, locks::rows(&released.held));
     let others = printable(released.other_holders.join(", ").as_bytes());
     match (&released.held[..], &released.other_holders[..]) {
+        ([], [])
+            if released
+                .nodes
+                .iter()
+                .any(|it| it.outcome == Outcome::NoLock) =>
+        {
+            format!("nothing was released\n{rows}")
+        }
         ([], []) => format!("{key} was not held\n{rows}"),
         ([], _) => format!(
             "nothing was released: no holder has that label; {key} is still held by {others}"

@@ -222,7 +222,12 @@ impl Transition {
                 .len()
             >= majority(voters)
             && QuarantineRecord::from_nonce(nonce).is_none_or(|it| !it.requirements.is_forced);
-        (is_waiting && is_undisputed && marked_age(nonce, listed).is_none())
+        // A router of version 0.2.1 may be in the middle of this wait, and would repeat M3 for a new nonce.
+        let lease = self.view.longest_view_lease();
+        let is_midway = !observation.was_listed
+            && lease < age
+            && age < with_drift_margin(exclusion_wait(&self.view)) + lease;
+        (is_waiting && is_undisputed && !is_midway && marked_age(nonce, listed).is_none())
             .then(|| quarantine(status, marked(nonce, listed, age, &fresh())))
     }
 

@@ -32,7 +32,9 @@ pub(super) fn numbered(order: &ChangeOrder, apply: &str, is_file: bool) -> Strin
     let lines = (1..).zip(steps);
     let lines = lines.map(|(number, step)| format!("  {number}. {step}\n"));
     let mut text = format!("safe order\n{}", lines.collect::<String>());
-    if !order.before.is_empty() {
+    if order.only_adds_nodes {
+        text += "note: while apply runs, status exits with 4 to show the change; doctor and init pass throughout\n";
+    } else if !order.before.is_empty() {
         text += "note: until the last edit, status, doctor and init can fail because the configuration differs from the cluster\n";
     }
     if !is_file && order.has_new_urls {
