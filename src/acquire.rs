@@ -187,7 +187,7 @@ impl Acquire {
     }
 
     /// Waits until a lazy router has connected. The time counts toward the call's wait.
-    async fn await_connect(&mut self) -> Result<(), Error> {
+    async fn await_connect(&mut self, first_key: Option<Key>) -> Result<(), Error> {
         let started = self.rare().started.unwrap_or_else(clock::now);
         let node_timeout = self.leases.nodes().node_timeout(self.leases.defaults.ttl);
         let deadline = self.retry.deadline(started, node_timeout);
@@ -198,7 +198,10 @@ impl Acquire {
             deadline,
             is_single: self.retry.is_single,
         };
-        let connected = self.leases.connected(deadline).await;
+        let mut connected = self.leases.connected(deadline).await;
+        if let Err(Error::NotReady { key, .. }) = &mut connected {
+            *key = first_key;
+        }
         connected.map_err(|error| limits.give_up(1, error))
     }
 

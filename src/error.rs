@@ -233,6 +233,9 @@ pub enum Error {
     NotReady {
         /// What the router is waiting for.
         reason: String,
+        /// The key of the call that has waited.
+        #[doc(hidden)]
+        key: Option<Key>,
     },
     /// All nodes are reachable and none serves a view, but this node rejected the initialization.
     #[error(fmt = refuses_init)]
@@ -366,6 +369,7 @@ impl Error {
     pub(crate) fn not_ready(reason: &dyn fmt::Display) -> Self {
         Self::NotReady {
             reason: format!("{reason:#}"),
+            key: None,
         }
     }
 
@@ -417,6 +421,7 @@ fn gave_up(
     | Error::Exhausted { key, .. }
     | Error::NoQuorum { key, .. }
     | Error::Unconfirmed { key, .. }
+    | Error::NotReady { key: Some(key), .. }
     | Error::TooSlow { key, .. } = last
     {
         write!(f, "{key}: ")?;

@@ -85,6 +85,10 @@ impl Call for Acquire {
         settings
     }
 
+    fn first_key(&self) -> Option<&Key> {
+        self.key.as_ref().ok()
+    }
+
     fn has_valid_keys(&self) -> bool {
         self.key.is_ok()
     }

@@ -265,6 +265,10 @@ impl Call for AcquirePermit {
         }
     }
 
+    fn first_key(&self) -> Option<&Key> {
+        self.key.as_ref().ok()
+    }
+
     fn has_valid_keys(&self) -> bool {
         self.key.is_ok()
     }

@@ -7,6 +7,7 @@ use tokio::task::coop;
 
 use crate::acquire::{Acquire, Acquiring};
 use crate::error::Error;
+use crate::proto::lease::Key;
 use crate::telemetry::stats::CallMetrics;
 
 /// The builder of one kind of lock.
@@ -21,6 +22,8 @@ pub(super) trait Call: IntoFuture<IntoFuture = Acquiring<Self::Held>> {
 
     /// Returns false if the call will fail for its keys, and so need not wait for a connection.
     fn has_valid_keys(&self) -> bool;
+
+    fn first_key(&self) -> Option<&Key>;
 
     /// Takes the lock on a connected router, and records the grant in `metrics`.
     fn take(
@@ -48,7 +51,11 @@ pub(super) fn run<C: Call>(mut call: C) -> impl Future<Output = Result<C::Held, 
         coop::consume_budget().await;
         let mut metrics = CallMetrics::begin(call.settings().leases.counters());
         if !call.settings().leases.readiness.is_connected() && call.has_valid_keys() {
-            let connected = Box::pin(call.settings_mut().await_connect()).await;
+            let connected = Box::pin(async {
+                let key = call.first_key().cloned();
+                call.settings_mut().await_connect(key).await
+            })
+            .await;
             connected.map_err(|error| metrics.failed(error))?;
         }
         let _active = call.settings().leases.active_calls.enter();

@@ -3,4 +3,5 @@
 pub(crate) mod config_check;
 pub(crate) mod connect;
 pub(crate) mod progress;
+pub(crate) mod readmission;
 mod tolerance;

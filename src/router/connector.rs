@@ -11,8 +11,8 @@ use crate::cluster::background::reconciler;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::startup::config_check;
 use crate::cluster::startup::connect::{self, ConnectOptions};
+use crate::cluster::startup::{config_check, readmission};
 use crate::config::retain::RetainRules;
 use crate::config::{Config, ConfigError};
 use crate::error::Error;
@@ -99,26 +99,21 @@ impl Connector {
         let handles = registry.members(&view)?;
         config_check::check_min_replicas(config, &view)?;
         config_check::report(config, known, &view, &seeds, registry);
-        let is_out = |name| seeds.status(name).is_some_and(|it| it.served().is_none());
-        let readmits =
-            options.readmits && seeds.can_vote(&view) && view.members().any(|it| is_out(&it.name));
-        let nodes = {
-            let leases = leases.upgrade().ok_or(Error::Closed)?;
-            let nodes = ViewNodes::new(view, handles, Arc::default())
-                .with_node_timeout(config.router.node_timeout);
-            leases.membership.set_connected(nodes, known.clone());
-            reconciler::start(&leases.membership, &leases.executor);
-            leases.nodes()
-        };
-        // Before any call of a lazy router, whose process may exit after that call.
-        if readmits {
-            reconciler::take_due_steps(&nodes).await;
-        }
+        let readmits = options.readmits && readmission::may_be_due(&view, &seeds);
+        let leases = leases.upgrade().ok_or(Error::Closed)?;
+        let nodes = ViewNodes::new(view, handles, Arc::default())
+            .with_node_timeout(config.router.node_timeout);
+        leases.membership.set_connected(nodes, known.clone());
+        reconciler::start(&leases.membership, &leases.executor);
+        let steps =
+            readmits.then(|| readmission::start(Arc::clone(&leases.membership), &leases.executor));
+        // The calls of a lazy router do not wait for those steps.
         let in_effect = config.router.clone().key_prefix(registry.key_prefix());
-        leases
-            .upgrade()
-            .ok_or(Error::Closed)?
-            .set_connected(in_effect.reserved_keys());
+        leases.set_connected(in_effect.reserved_keys());
+        drop(leases);
+        if let Some(steps) = steps {
+            let _ = steps.await;
+        }
         Ok(())
     }
 

@@ -28,6 +28,11 @@ pub(crate) trait Flush: Send + Sync {
     fn start_flush(&self) {}
 
     fn is_flushed(&self) -> bool;
+
+    /// Returns true if [`EXIT_TIMEOUT`] does not apply.
+    fn has_own_timeout(&self) -> bool {
+        false
+    }
 }
 
 type List = Vec<Weak<dyn Flush>>;
@@ -139,9 +144,9 @@ impl Shutdown {
 
     fn wait_for(&self, work: &List) {
         for work in work {
-            while Instant::now() < self.deadline
-                && work.upgrade().is_some_and(|it| !it.is_flushed())
-            {
+            while work.upgrade().is_some_and(|it| {
+                !it.is_flushed() && (it.has_own_timeout() || Instant::now() < self.deadline)
+            }) {
                 std::thread::sleep(POLL_INTERVAL);
             }
         }

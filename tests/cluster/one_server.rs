@@ -364,3 +364,19 @@ async fn clusters_with_their_own_namespaces_share_a_database() {
         assert_eq!(view.unwrap(), router.view().id().to_string());
     }
 }
+
+#[tokio::test]
+async fn a_timeout_before_the_connect_names_its_key() {
+    let mut server = RedisServer::start();
+    server.kill();
+    let router = Router::connect_lazy(server.url()).unwrap();
+    let error = router
+        .acquire("orders/42")
+        .wait(Duration::from_millis(10))
+        .await
+        .unwrap_err();
+    assert!(
+        error.to_string().starts_with("orders/42: gave up"),
+        "{error}"
+    );
+}

@@ -405,3 +405,56 @@ mod of_readers {
         crate::differential::with_readers(Edition::Redis62, Encoding::Script).await;
     }
 }
+
+#[tokio::test]
+async fn a_wait_counts_from_the_first_request_for_its_nonce_and_placeholder() {
+    let quarantine = |from: Option<&str>, to: &str| Request::Quarantine {
+        expected_nonce: from.map(Into::into),
+        expected_view: None,
+        nonce: to.into(),
+    };
+    let waited = |nonce: &str, placeholder: Option<&str>| Request::Waited {
+        nonce: nonce.into(),
+        placeholder: placeholder.map(Into::into),
+    };
+    let hours = |reply| match reply {
+        Reply::PriorState(past) => past.quarantined_for.map(|it| it.as_secs() / 3600),
+        _ => None,
+    };
+    // An hour passes after each request.
+    let steps = [
+        (quarantine(None, "n1"), None),
+        (waited("other", Some("p1")), None),
+        (waited("n1", Some("p1")), Some(0)),
+        (waited("n1", None), Some(3)),
+        (waited("n1", Some("p1")), Some(2)),
+        (waited("n1", Some("p2")), Some(0)),
+        (quarantine(Some("n1"), "n2"), None),
+        (waited("n2", Some("p2")), Some(0)),
+    ];
+    for edition in Edition::configured() {
+        let server = RedisServer::start_edition(edition, &FORGETFUL);
+        let node =
+            RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).expect("a node");
+        let mut table = ringlock::proto::node::lock_table::LockTable::new("run");
+        for ((request, expected), hour) in steps.iter().zip(0..) {
+            let specified = table.apply(
+                ringlock::Instant::from_nanos(hour * 3_600_000_000_000),
+                request,
+            );
+            let found = ask(&node, request.clone(), REQUEST_TIMEOUT)
+                .await
+                .expect("a reply");
+            assert_eq!(
+                [specified, found].map(hours),
+                [*expected; 2],
+                "{edition:?}, hour {hour}"
+            );
+            for field in ["since", "excluded_at"] {
+                redis::Cmd::hincr("ringlock!m", field, -3_600_000)
+                    .exec(&mut server.client())
+                    .expect("HINCRBY");
+            }
+        }
+    }
+}

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::membership::paxos::{BallotOutcome, Outgoing, Proposal, Proposer};
-use ringlock_proto::membership::transition::{Action, Goal, Transition, marked_age};
+use ringlock_proto::membership::transition::{Action, Goal, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{
@@ -203,29 +203,20 @@ impl Explored {
             planned_restarts::watch(&self.scenario, &mut coordinator.transition, name(node), now);
         }
         if self.scenario.has_short_lives {
-            self.read_quarantine_ages(world, &mut coordinator.transition);
+            self.ask_waited(world, &mut coordinator.transition);
         }
         coordinator.has_read_nodes = !self.scenario.is_eager;
         world.coordinators[who] = Shared::new(coordinator);
     }
 
-    fn read_quarantine_ages(&self, world: &World, transition: &mut Transition) {
-        for name in transition.unknown_quarantine_ages() {
-            let (table, view) = (&world.nodes[home_of(&name)], transition.view());
-            let Reply::PriorState(prior) = faults::ask(table, at(world.tick), &Request::PriorState)
-            else {
-                panic!("PAST has one reply");
-            };
-            let (status, listed) = (
-                faults::status(table),
-                view.nonce(view.index_of(&name).unwrap()),
-            );
-            let is_marked = marked_age(status.nonce.as_ref().unwrap(), listed).is_some();
-            let age = prior
-                .quarantined_for
-                .filter(|_| is_marked || !self.scenario.is(Mutant::WholeQuarantineCredited));
-            let now = mutations::coordinator_clock(world.tick);
-            transition.on_quarantine_age(now, &name, age.unwrap_or_default(), &status);
+    fn ask_waited(&self, world: &mut World, transition: &mut Transition) {
+        let (tick, now) = (world.tick, mutations::coordinator_clock(world.tick));
+        for (name, mut request) in transition.wait_queries(now) {
+            if self.scenario.is(Mutant::WholeQuarantineCredited) {
+                request = Request::PriorState;
+            }
+            let reply = world.nodes[home_of(&name)].update(|table| table.apply(at(tick), &request));
+            transition.on_waited(now, &name, &reply);
         }
     }
 

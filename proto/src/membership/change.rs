@@ -2,7 +2,6 @@
 
 mod abort;
 pub mod change_order;
-mod exclusion_mark;
 mod observation;
 mod obstacle;
 pub mod paxos;

@@ -156,6 +156,7 @@ impl LockTable {
     }
 
     /// Executes one request at `now`.
+    #[expect(clippy::too_many_lines, reason = "one arm for each request")]
     pub fn apply(&mut self, now: Instant, request: &Request) -> Reply {
         match request {
             Request::Acquire {
@@ -193,6 +194,7 @@ impl LockTable {
             Request::Status => Reply::Status(self.status()),
             Request::Document => Reply::Document(self.document()),
             Request::PriorState => Reply::PriorState(self.prior_state(now)),
+            Request::Waited { nonce, placeholder } => self.waited(now, nonce, placeholder.as_ref()),
             Request::Quarantine {
                 expected_nonce,
                 expected_view,
@@ -347,6 +349,24 @@ impl LockTable {
         }
     }
 
+    /// Executes WAITED (N20).
+    fn waited(&mut self, now: Instant, nonce: &Nonce, placeholder: Option<&Nonce>) -> Reply {
+        let mut prior = self.prior_state(now);
+        let member = self.member.as_mut().filter(|it| it.nonce == *nonce);
+        prior.quarantined_for = prior.quarantined_for.zip(member).map(|(age, member)| {
+            placeholder.map_or(age, |placeholder| {
+                member.excluded.take_if(|(known, _)| known != placeholder);
+                now.saturating_since(
+                    member
+                        .excluded
+                        .get_or_insert((Arc::clone(placeholder), now))
+                        .1,
+                )
+            })
+        });
+        Reply::PriorState(prior)
+    }
+
     /// Executes QUARANTINE (B9). A node that is already quarantined keeps its start time, so a
     /// process that takes over a bootstrap need not restart the wait.
     fn quarantine(
@@ -370,6 +390,7 @@ impl LockTable {
         self.counters.clear();
         self.member = Some(Member {
             since: Some(before.unwrap_or(now)),
+            excluded: None,
             // T4: a bootstrap must choose a higher epoch, or fences would decrease.
             past: self.member.as_ref().map_or(0, Member::epoch_with_vote),
             nonce: Arc::clone(nonce),

@@ -248,6 +248,14 @@ pub enum Request {
     Document,
     /// Return what the node remembers from before it was quarantined.
     PriorState,
+    /// Like `PriorState`, but report how long the node has waited for its readmission (N20).
+    Waited {
+        /// The expected nonce.
+        nonce: Nonce,
+        /// The node's placeholder, which the sender has seen on a majority. The wait counts from the first
+        /// request that names it, instead of from the quarantine.
+        placeholder: Option<Nonce>,
+    },
     /// Stop serving and take a new nonce, if nonce and view are as expected.
     Quarantine {
         /// The expected current nonce, or `None` if the node must have no state.

@@ -189,6 +189,10 @@ impl Call for AcquireAll {
         }
     }
 
+    fn first_key(&self) -> Option<&Key> {
+        self.keys.as_ref().ok()?.first()
+    }
+
     fn has_valid_keys(&self) -> bool {
         self.keys.as_ref().is_ok_and(|keys| !keys.is_empty())
     }

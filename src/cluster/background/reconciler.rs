@@ -123,18 +123,6 @@ pub(crate) fn start(membership: &Arc<Membership>, executor: &Executor) {
     executor.spawn_then(async { _ = run.await }, move || refresh.close());
 }
 
-/// Waits for those steps of a readmission that are due now. A process that exits soon after its connect
-/// would otherwise never take them (M13).
-pub(crate) async fn take_due_steps(view_nodes: &ViewNodes) {
-    let deadline = clock::now() + 2 * view_nodes.refresh_timeout();
-    while view_nodes
-        .refresh
-        .poll(Some(deadline))
-        .await
-        .is_some_and(|it| it.has_more)
-    {}
-}
-
 /// The result of a check.
 #[derive(Default)]
 struct NextStep {
@@ -515,13 +503,17 @@ impl Reconciler {
             Some(Action::Propose(view)) => {
                 // M2: all routers reach this step at about the same time. Without jitter, their
                 // ballots would keep preempting each other.
-                // A router that has not waited with the others is not in step with them.
-                let is_latecomer = !self.has_waited && view.nonces() != view_nodes.view.nonces();
-                let jitter = if is_latecomer {
-                    MAX_URGENT_PROPOSAL_DELAY
-                } else {
-                    proposal_jitter(&view_nodes.view, &view)
-                };
+                let jitter = proposal_jitter(&view_nodes.view, &view);
+                // M13: a router that finds the wait over is not in step with the others. It proposes
+                // within this check, so that its first call finds the node serving.
+                if !self.has_waited
+                    && jitter > MAX_URGENT_PROPOSAL_DELAY
+                    && view.nonces() != view_nodes.view.nonces()
+                {
+                    clock::sleep_until(now + MAX_URGENT_PROPOSAL_DELAY.mul_f64(rand::random()))
+                        .await;
+                    return self.propose(view_nodes, *view).await;
+                }
                 next_step.due = self.proposal_timer.pending_until(now, jitter);
                 if next_step.due.is_none() {
                     return self.propose(view_nodes, *view).await;

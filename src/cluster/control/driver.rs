@@ -10,14 +10,14 @@ use std::sync::Arc;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::control::fan_out::{ask_all, send_all};
+use crate::cluster::control::fan_out::send_all;
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::NodeHandle;
 use crate::node::ReplyTo;
 use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::seal::same_lineage;
 use crate::proto::membership::topology::TopologyError;
-use crate::proto::membership::transition::{Action, Transition, adopt, adopt_under, marked_age};
+use crate::proto::membership::transition::{Action, Transition, adopt, adopt_under};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{NodeError, NodeState, NodeStatus, Nonce, Reply, Request};
 use crate::runtime::random::fresh_nonce;
@@ -59,18 +59,18 @@ pub(crate) async fn observe(
             transition.on_clock_step(&handle.name);
         }
     }
-    let names = transition.unknown_quarantine_ages();
-    let waiting = handles
-        .iter()
-        .filter(|it| names.iter().any(|name| *it.name == *name));
-    let waiting: Vec<_> = waiting.cloned().collect();
-    let pasts = ask_all(&waiting, |_| Request::PriorState).await;
-    let statuses = ask_all(&waiting, |_| Request::Status).await;
-    for (handle, answers) in waiting.iter().zip(pasts.into_iter().zip(statuses)) {
-        if let (Ok(Reply::PriorState(prior)), Ok(Reply::Status(status))) = answers
-            && let Some(age) = prior.quarantined_for
-        {
-            transition.on_quarantine_age(clock::now(), &handle.name, age, &status);
+    let address = |(name, request): (String, _)| {
+        Some((handles.iter().find(|it| *it.name == name)?.clone(), request))
+    };
+    let queries: Vec<_> = transition
+        .wait_queries(now)
+        .into_iter()
+        .filter_map(address)
+        .collect();
+    let answers = send_all(queries.clone()).await;
+    for ((handle, _), answer) in queries.iter().zip(answers) {
+        if let Ok(reply) = answer {
+            transition.on_waited(clock::now(), &handle.name, &reply);
         }
     }
 }
@@ -115,11 +115,11 @@ pub(crate) async fn step(
 pub(crate) fn log(view: &View, next: &Action) {
     let Action::Send(requests) = next else { return };
     for (name, request) in requests {
-        let listed = view.index_of(name).map(|node| view.nonce(node));
-        let is_whole = |nonce| listed.is_some_and(|it| same_lineage(nonce, it));
-        let is_mark = |nonce| listed.is_some_and(|it| marked_age(nonce, it).is_some());
+        let is_whole = |nonce| {
+            view.index_of(name)
+                .is_some_and(|node| same_lineage(nonce, view.nonce(node)))
+        };
         match request {
-            Request::Quarantine { nonce, .. } if is_mark(nonce) => {}
             Request::Quarantine { nonce, .. } if is_whole(nonce) => events::whole(name),
             Request::Quarantine { .. } | Request::QuarantineWithView { .. } => {
                 events::quarantined(name)

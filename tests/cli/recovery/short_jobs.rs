@@ -24,8 +24,14 @@ fn serves(testbed: &Testbed) -> bool {
         .unwrap()
 }
 
+fn field(testbed: &Testbed, name: &str) -> Option<String> {
+    redis::Cmd::hget("ringlock!m", name)
+        .query(&mut testbed.servers[2].client())
+        .unwrap()
+}
+
 fn age_quarantine(testbed: &Testbed, seconds: i64) {
-    redis::Cmd::hincr("ringlock!m", "since", -1000 * seconds)
+    redis::Cmd::hincr("ringlock!m", "excluded_at", -1000 * seconds)
         .exec(&mut testbed.servers[2].client())
         .unwrap();
 }
@@ -69,37 +75,39 @@ fn jobs_end_a_seal_whether_or_not_its_server_restarts() {
     }
 }
 
-#[tokio::test]
-async fn two_lazy_routers_with_one_call_each_readmit_a_replica() {
-    let mut testbed = Testbed::with_times(3, 3, 3, TIMES);
+#[test]
+fn two_lazy_routers_with_one_call_each_readmit_a_replica() {
+    let mut testbed = Testbed::with_times(3, 3, 3, "");
     testbed.servers[2].restart();
-    for _ in 0..2 {
-        let config = ringlock::Config::load(testbed.file()).unwrap();
-        let router = ringlock::Router::connect_lazy(config).unwrap();
-        drop(router.acquire("k").await.unwrap());
-        router.shutdown().await;
-        age_quarantine(&testbed, 60);
-    }
+    let job = || {
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let config = ringlock::Config::load(testbed.file()).unwrap();
+            let router = ringlock::Router::connect_lazy(config).unwrap();
+            drop(router.acquire("k").await.unwrap());
+        });
+    };
+    job();
+    assert!(
+        field(&testbed, "excluded").is_some(),
+        "the runtime did not wait"
+    );
+    age_quarantine(&testbed, 60);
+    job();
     wait_until(QUARANTINE, "the node serves", || serves(&testbed));
 }
 
+/// A router of version 0.2.1 stores no progress, and would wait again for a new nonce.
 #[test]
-fn a_job_leaves_the_nonce_alone_while_an_earlier_version_may_be_waiting() {
+fn a_job_neither_credits_nor_disturbs_the_wait_of_an_earlier_version() {
     let mut testbed = Testbed::with_times(3, 3, 1, "");
     testbed.servers[2].restart();
     assert_eq!(run_job(&testbed), 3);
-    let client = || testbed.servers[2].client();
-    let nonce = || {
-        redis::Cmd::hget("ringlock!m", "nonce")
-            .query::<String>(&mut client())
-            .unwrap()
-    };
-    let unmarked = nonce().rsplit_once('@').unwrap().1.to_owned();
-    redis::Cmd::hset("ringlock!m", "nonce", &unmarked)
-        .exec(&mut client())
+    let before = ["nonce", "excluded"].map(|it| field(&testbed, it));
+    redis::pipe()
+        .hdel("ringlock!m", &["excluded", "excluded_at"])
+        .hincr("ringlock!m", "since", -60_000)
+        .exec(&mut testbed.servers[2].client())
         .unwrap();
-    for (seconds, is_overdue) in [(20, false), (40, true)] {
-        age_quarantine(&testbed, seconds);
-        assert_eq!((run_job(&testbed), nonce() != unmarked), (3, is_overdue));
-    }
+    assert_eq!(run_job(&testbed), 3);
+    assert_eq!(["nonce", "excluded"].map(|it| field(&testbed, it)), before);
 }

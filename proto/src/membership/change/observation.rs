@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::membership::change::exclusion_mark::is_mark_of;
 use crate::membership::planned_restart::seal::is_sealed;
-use crate::membership::servers::placeholder::excluded_at;
 use crate::node::message::{Incarnation, NodeState, NodeStatus, Nonce};
 use crate::time::{Instant, certainly_passed, with_drift_margin};
 
@@ -16,11 +14,8 @@ pub(crate) struct NodeObservation {
     pub(crate) status: Option<NodeStatus>,
     /// The node's quarantine nonce, and when that nonce was first observed.
     pub(crate) quarantined: Option<(Nonce, Instant)>,
-    /// When the age of the quarantine was received, and that age by the server's clock. It was read
-    /// under the current nonce, and after `excluded` was set.
-    pub(crate) age: Option<(Instant, Duration)>,
-    /// Whether the node was observed before its exclusion.
-    pub(crate) was_listed: bool,
+    /// When the server reported how much of its current wait has passed, and that time by its clock.
+    pub(crate) waited: Option<(Instant, Duration)>,
     /// The highest epoch that the node was seen to serve as a member.
     pub(crate) reached: u32,
     /// The placeholder that the view lists for the node, and when a majority was first seen to
@@ -46,25 +41,17 @@ impl NodeObservation {
         listed: Option<&Nonce>,
         status: Option<NodeStatus>,
     ) {
-        self.was_listed |= listed.is_some_and(|it| excluded_at(it).is_none());
         if status != self.status {
-            self.age = None;
+            self.waited = None;
         }
         if let Some(status) = &status {
-            let is_same_server = self
-                .status
-                .as_ref()
-                .is_some_and(|it| it.incarnation == status.incarnation);
             let has_seal = status.nonce.as_deref().is_some_and(is_sealed);
             if has_seal && status.standing() == NodeState::Quarantined {
                 self.sealed_incarnation = Some(Arc::clone(&status.incarnation));
             }
             match (status.standing(), &status.nonce) {
-                (NodeState::Quarantined, Some(nonce)) => match &mut self.quarantined {
+                (NodeState::Quarantined, Some(nonce)) => match &self.quarantined {
                     Some((known, _)) if known == nonce => {}
-                    Some((known, _)) if is_same_server && is_mark_of(nonce, known) => {
-                        *known = Arc::clone(nonce)
-                    }
                     _ => self.quarantined = Some((Arc::clone(nonce), now)),
                 },
                 (NodeState::Serving(view), nonce) if nonce.as_ref() == listed => {
@@ -78,14 +65,11 @@ impl NodeObservation {
         self.has_refused = false;
     }
 
-    /// Returns when `wait` has passed since the quarantine had the age `start`, if the server's clock
-    /// shows that (M13). Otherwise returns [`Instant::MAX`].
-    pub(crate) fn credited_end(&self, start: Option<Duration>, wait: Duration) -> Instant {
-        let known = self.age.zip(start).filter(|_| !self.was_stepped);
-        known.map_or(Instant::MAX, |((read_at, age), start)| {
-            read_at
-                + with_drift_margin(wait)
-                    .saturating_sub(certainly_passed(age.saturating_sub(start)))
+    /// Returns when `wait` ends by the server's report (M13), or [`Instant::MAX`] without a usable one.
+    pub(crate) fn credited_end(&self, wait: Duration) -> Instant {
+        let report = self.waited.filter(|_| !self.was_stepped);
+        report.map_or(Instant::MAX, |(at, waited)| {
+            at + with_drift_margin(wait).saturating_sub(certainly_passed(waited))
         })
     }
 

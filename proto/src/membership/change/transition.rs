@@ -43,7 +43,6 @@ use std::sync::Arc;
 use ringlock_ring::NodeIndex;
 
 use crate::membership::change::abort::TransitionStop;
-pub use crate::membership::change::exclusion_mark::marked_age;
 use crate::membership::change::observation::NodeObservation;
 pub use crate::membership::change::obstacle::Obstacle;
 pub use crate::membership::change::requests::{adopt, adopt_under, quarantine, seal};
@@ -303,7 +302,7 @@ impl Transition {
         }
         // Update the nodes before proposing: an acceptor votes only while it serves exactly the
         // current view (V1).
-        let requests = self.requests(now, &mut fresh);
+        let requests = self.requests(&mut fresh);
         if !requests.is_empty() {
             return Ok(Action::Send(requests));
         }
@@ -383,8 +382,8 @@ impl Transition {
     }
 
     /// Returns an ADOPT for each member that is behind (V3), and a QUARANTINE for each node that
-    /// needs a new nonce (M1, M13).
-    fn requests(&self, now: Instant, fresh: &mut impl FnMut() -> Nonce) -> Vec<(String, Request)> {
+    /// needs a new nonce (M1).
+    fn requests(&self, fresh: &mut impl FnMut() -> Nonce) -> Vec<(String, Request)> {
         let mut requests = Vec::new();
         for name in self.nodes_to_poll() {
             let Some(status) = self.status(&name).filter(|_| !self.has_refused(&name)) else {
@@ -398,7 +397,7 @@ impl Transition {
                     Some(self.quarantine(&name, status, fresh()))
                 }
                 // N12: a node refuses ADOPT until a view lists its nonce.
-                _ if !is_listed => member.and_then(|node| self.mark_exclusion(node, now, fresh)),
+                _ if !is_listed => None,
                 NodeState::Serving(view) if view.epoch >= self.view.id().epoch => None,
                 _ => member.map(|node| adopt(&self.view, node)),
             };

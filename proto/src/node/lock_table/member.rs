@@ -12,6 +12,8 @@ pub(super) struct Member {
     pub(super) stamped: Incarnation,
     /// Start of the current quarantine, across all its nonces.
     pub(super) since: Option<Instant>,
+    /// The placeholder of the latest WAITED under this nonce, and when it was first named.
+    pub(super) excluded: Option<(Nonce, Instant)>,
     /// The highest epoch served or accepted before the quarantine. A bootstrap chooses a higher one.
     /// ADOPT does not check it, so a server from another cluster can join a cluster with lower epochs.
     pub(super) past: u32,

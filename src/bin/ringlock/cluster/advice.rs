@@ -158,19 +158,7 @@ impl ClusterSnapshot<'_> {
             advice.unlisted = self.unlisted_members();
         }
         let known = self.view.as_ref().or(stored.as_ref());
-        let configured = self
-            .server_reports
-            .iter()
-            .map(|it| (it.name.clone(), it.node.server.address()));
-        let members = known
-            .into_iter()
-            .flat_map(View::members)
-            .map(|it| (it.name.clone(), it.address.clone()));
-        advice.managed = configured
-            .chain(members)
-            .filter(|it| follows_failovers(&it.1))
-            .map(|it| it.0)
-            .collect();
+        advice.managed = self.managed_nodes(known);
         let decision = self.decision(config);
         let bootstraps = matches!(decision, Decision::Bootstrap(_));
         advice.conflict = match decision {
@@ -222,6 +210,23 @@ impl ClusterSnapshot<'_> {
             advice.add_force(topologies);
         }
         advice
+    }
+
+    /// Returns the nodes that have a Sentinel or Redis Cluster address, here or in the `known` view.
+    fn managed_nodes(&self, known: Option<&View>) -> Vec<String> {
+        let configured = self
+            .server_reports
+            .iter()
+            .map(|it| (it.name.clone(), it.node.server.address()));
+        let members = known
+            .into_iter()
+            .flat_map(View::members)
+            .map(|it| (it.name.clone(), it.address.clone()));
+        configured
+            .chain(members)
+            .filter(|it| follows_failovers(&it.1))
+            .map(|it| it.0)
+            .collect()
     }
 
     /// Returns true if a `force` has begun and not finished.

@@ -12,7 +12,6 @@ use ringlock::proto::membership::loss_waits::{exclusion_wait, expiry_wait};
 use ringlock::proto::membership::quarantine_record::{QuarantineRecord, is_joining};
 use ringlock::proto::membership::seal::has_all_entries;
 use ringlock::proto::membership::settling::time_to_settle;
-use ringlock::proto::membership::transition::marked_age;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::evictions::has_evicted_since_stamp;
 use ringlock::proto::node::message::NodeState;
@@ -86,6 +85,11 @@ impl State {
     /// Whether a member in this state serves the newest view.
     pub(crate) fn serves(self) -> bool {
         matches!(self, Self::Serving | Self::Settling)
+    }
+
+    /// Whether a node in this state fails `status`.
+    pub(crate) fn is_degraded(self) -> bool {
+        !matches!(self, Self::Serving | Self::Pending)
     }
 
     /// Whether a member in this state grants no locks.
@@ -262,8 +266,7 @@ impl ClusterSnapshot<'_> {
         } else if is_back {
             with_drift_margin(expiry_wait(view))
         } else {
-            let start = marked_age(seen.status.nonce.as_deref()?, listed).unwrap_or_default();
-            start + with_drift_margin(exclusion_wait(view)) + MEAN_PROPOSAL_DELAY
+            with_drift_margin(exclusion_wait(view)) + MEAN_PROPOSAL_DELAY
         };
         wait.checked_sub(age)
     }
@@ -447,7 +450,7 @@ fn quarantined(left: Option<Duration>) -> String {
         || waits.into(),
         |left| {
             format!(
-                "{waits} for about {}, if the other nodes can vote; then any router readmits it",
+                "{waits} for about {}, if the other nodes could vote since its quarantine; then any router readmits it",
                 span(left)
             )
         },

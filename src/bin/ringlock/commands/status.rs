@@ -201,9 +201,7 @@ pub(crate) async fn run(
         epoch_ahead_until: snapshot.epoch_ahead_until(),
         on_data_loss: snapshot.view.as_ref().map(View::on_data_loss),
         knowledge: snapshot.view_state(),
-        is_degraded: nodes
-            .iter()
-            .any(|node| !matches!(node.state, State::Serving | State::Pending))
+        is_degraded: nodes.iter().any(|node| node.state.is_degraded())
             || !unconfigured.is_empty()
             || shortfall.is_some()
             || joint.is_some(),

@@ -34,7 +34,7 @@ pub(crate) fn control(
     let reply = marked(replies, 2, reply_mark).ok_or_else(|| malformed_reply("a request"))?;
     let answer = match request {
         Request::Status => status(reply, incarnation).map(Reply::Status),
-        Request::PriorState => past(reply)
+        Request::PriorState | Request::Waited { .. } => past(reply)
             .map(Reply::PriorState)
             .ok_or_else(|| malformed_reply("PAST")),
         Request::Prepare { .. } => prepared(reply, incarnation),

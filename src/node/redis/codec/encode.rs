@@ -254,6 +254,14 @@ impl Dialect {
             Request::Status => call(Script::Status, &[id, member], &[]),
             Request::Document => command(out, &[b"HGET", member, b"doc"]),
             Request::PriorState => call(Script::PriorState, &[id, member], &[incarnation]),
+            Request::Waited { nonce, placeholder } => {
+                let placeholder = placeholder.as_deref().unwrap_or_default().as_bytes();
+                call(
+                    Script::PriorState,
+                    &[id, member],
+                    &[incarnation, nonce.as_bytes(), placeholder],
+                );
+            }
             Request::Quarantine { .. }
             | Request::QuarantineWithView { .. }
             | Request::Seal { .. } => {

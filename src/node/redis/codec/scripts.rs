@@ -93,7 +93,7 @@ impl Script {
             }
             Request::Release { .. } => Self::Release,
             Request::Status => Self::Status,
-            Request::PriorState => Self::PriorState,
+            Request::PriorState | Request::Waited { .. } => Self::PriorState,
             Request::Quarantine { .. }
             | Request::QuarantineWithView { .. }
             | Request::Seal { .. } => Self::Quarantine,

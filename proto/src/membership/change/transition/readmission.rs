@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
 
-use crate::membership::change::exclusion_mark::{marked, marked_age};
 use crate::membership::change::requests::{quarantine, quarantine_with_view};
 use crate::membership::change::transition::Transition;
 use crate::membership::planned_restart::seal::{has_all_entries, is_sealed, unsealed};
@@ -24,9 +23,8 @@ use crate::membership::recovery::quarantine_record::{
 use crate::membership::servers::placeholder::{
     excluded_at, min_record_epoch, placeholder, replaces,
 };
-use crate::node::message::Request;
 use crate::node::message::{NodeState, NodeStatus, Nonce};
-use crate::quorum::majority;
+use crate::node::message::{Reply, Request};
 use crate::time::{Instant, with_drift_margin};
 
 /// The next step for a member whose server is quarantined under an unlisted nonce.
@@ -144,8 +142,7 @@ impl Transition {
             // M3: a server that keeps restarting is not admitted, and uses up no epochs.
             let stable_at = after(*since, expiry_wait(&self.view));
             let due = excluded.map(|(_, at)| after(*at, exclusion_wait(&self.view)).max(stable_at));
-            let credited =
-                observation.credited_end(marked_age(nonce, listed), exclusion_wait(&self.view));
+            let credited = observation.credited_end(exclusion_wait(&self.view));
             return Some(ReadmissionStep::Admit(due.map(|due| due.min(credited))));
         }
         // M2: without a seal, the previous server may still be granting locks. A wait would prove
@@ -164,71 +161,31 @@ impl Transition {
             let watched = observation.watched_since.unwrap_or(*since);
             (watched.min(*since), expiry_wait(&self.view))
         };
-        let credited = observation.credited_end(Some(Duration::ZERO), wait);
+        let credited = observation.credited_end(wait);
         Some(ReadmissionStep::Admit(Some(
             after(start, wait).min(credited),
         )))
     }
 
-    /// Returns the members whose wait has begun, and for which [`Self::on_quarantine_age`] is missing.
-    pub fn unknown_quarantine_ages(&self) -> Vec<String> {
-        let is_unknown = |(name, (_, due)): &(String, (Nonce, Option<Instant>))| {
-            let observation = &self.observations[name];
-            observation.age.is_none() && *due > observation.quarantined.as_ref().map(|it| it.1)
+    /// Returns a WAITED for each member whose wait is running, until that member has answered one (M13).
+    pub fn wait_queries(&self, now: Instant) -> Vec<(String, Request)> {
+        let query = |(name, (nonce, due)): (String, (Nonce, Option<Instant>))| {
+            let listed = self.view.nonce(self.view.index_of(&name)?);
+            let placeholder = excluded_at(listed).map(|_| Arc::clone(listed));
+            // An excluded node has a due time only once a majority was seen to serve its placeholder.
+            (now < due? && self.observations[&name].waited.is_none())
+                .then_some((name, Request::Waited { nonce, placeholder }))
         };
-        self.nonce_changes()
-            .into_iter()
-            .filter(is_unknown)
-            .map(|it| it.0)
-            .collect()
+        self.nonce_changes().into_iter().filter_map(query).collect()
     }
 
-    /// Records the answer to a PAST that was sent after the latest observations. `status` must be
-    /// requested after that answer, to show that it came from the same server.
-    pub fn on_quarantine_age(
-        &mut self,
-        now: Instant,
-        name: &str,
-        age: Duration,
-        status: &NodeStatus,
-    ) {
-        if let Some(observation) = self.observations.get_mut(name)
-            && observation.status.as_ref() == Some(status)
+    /// Records the answer to one of the [`Self::wait_queries`], before any other observation.
+    pub fn on_waited(&mut self, now: Instant, name: &str, reply: &Reply) {
+        if let (Some(observation), Reply::PriorState(prior)) =
+            (self.observations.get_mut(name), reply)
         {
-            observation.age = Some((now, age));
+            observation.waited = prior.quarantined_for.map(|waited| (now, waited));
         }
-    }
-
-    /// Returns the request that stores the start of an excluded node's wait, if it is missing (M13).
-    pub(super) fn mark_exclusion(
-        &self,
-        node: NodeIndex,
-        now: Instant,
-        fresh: &mut impl FnMut() -> Nonce,
-    ) -> Option<Request> {
-        let (observation, listed) = (
-            self.observations.get(&self.view.member(node).name)?,
-            self.view.nonce(node),
-        );
-        let (status, (_, age)) = observation.status.as_ref().zip(observation.age)?;
-        let nonce = status.nonce.as_ref()?;
-        let is_waiting = excluded_at(listed).is_some()
-            && matches!(self.next_return_step(node)?, ReadmissionStep::Admit(Some(due)) if now < due);
-        // T1: a bootstrap or a force would have to replace the nonce again.
-        let voters = self.view.acceptors().len();
-        let is_undisputed = voters
-            - self
-                .obstacles(self.view.acceptors(), self.view.id().epoch)
-                .len()
-            >= majority(voters)
-            && QuarantineRecord::from_nonce(nonce).is_none_or(|it| !it.requirements.is_forced);
-        // A router of version 0.2.1 may be in the middle of this wait, and would repeat M3 for a new nonce.
-        let lease = self.view.longest_view_lease();
-        let is_midway = !observation.was_listed
-            && lease < age
-            && age < with_drift_margin(exclusion_wait(&self.view)) + lease;
-        (is_waiting && is_undisputed && !is_midway && marked_age(nonce, listed).is_none())
-            .then(|| quarantine(status, marked(nonce, listed, age, &fresh())))
     }
 
     /// Starts the wait of each excluded node whose placeholder a majority now serves.
@@ -243,8 +200,8 @@ impl Transition {
                     .as_ref()
                     .is_none_or(|(known, _)| known != listed)
                 {
-                    // M13: an earlier age would date the exclusion too early.
-                    (observation.excluded, observation.age) =
+                    // M13: an earlier report is about another wait.
+                    (observation.excluded, observation.waited) =
                         (Some((Arc::clone(listed), now)), None);
                 }
             }
