@@ -3,6 +3,10 @@
 //! A task that is woken from another thread goes through its runtime's shared queue. That can cost
 //! a system call each time, and a busy runtime takes only one task from there in a few dozen. So a
 //! connection collects the wakers, and spawns one task that wakes them inside their runtime.
+//!
+//! With several workers, even a single caller is woken in that way. A worker can take a task from the
+//! shared queue while its LIFO slot holds another one, which no other worker can steal. If the caller
+//! then blocked, it would stall that task, and with it any lock that the task holds.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -13,8 +17,9 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, Id};
 
 use crate::runtime::application::ApplicationContext;
+use crate::runtime::task;
 
-/// For fewer callers, the extra task would cost more than it saves.
+/// For fewer callers on a single worker, the extra task would cost more than it saves.
 const MIN_RELAYED: usize = 3;
 
 thread_local! {
@@ -58,10 +63,18 @@ impl CallerWaker {
     }
 }
 
+/// Lets the task in the worker's LIFO slot run first. For a caller that was not woken by a [`Relay`].
+pub(crate) async fn after_remote_wake() {
+    if Handle::try_current().is_ok_and(|it| it.metrics().num_workers() > 1) {
+        task::requeue().await;
+    }
+}
+
 /// Wakes the callers of one connection.
 pub(crate) struct Relay {
     /// The runtime that created the router, unless the connection runs there itself.
     runtime: Option<Handle>,
+    workers: usize,
     /// Identifies the wakers of tokio's tasks. Other callers, as in `block_on`, have a thread of their
     /// own, and must not wait for a worker.
     task_vtable: &'static RawWakerVTable,
@@ -80,10 +93,12 @@ struct Relayed {
 impl Relay {
     /// Must be awaited directly by a background task.
     pub(crate) async fn new() -> Self {
+        let runtime = ApplicationContext::current()
+            .runtime
+            .filter(|it| it.id() != Handle::current().id());
         Self {
-            runtime: ApplicationContext::current()
-                .runtime
-                .filter(|it| it.id() != Handle::current().id()),
+            workers: runtime.as_ref().map_or(0, |it| it.metrics().num_workers()),
+            runtime,
             task_vtable: poll_fn(|context| Poll::Ready(context.waker().vtable())).await,
             callers: Vec::new(),
             relayed: Arc::default(),
@@ -101,12 +116,13 @@ impl Relay {
         let is_its_task = |it: &CallerWaker| {
             it.runtime == Some(runtime.id()) && std::ptr::eq(it.waker.vtable(), self.task_vtable)
         };
-        if self.callers.iter().filter(|it| is_its_task(it)).count() >= MIN_RELAYED {
+        let min = if self.workers > 1 { 1 } else { MIN_RELAYED };
+        if self.callers.iter().filter(|it| is_its_task(it)).count() >= min {
             let tasks = self.callers.extract_if(.., |it| is_its_task(it));
             let mut relayed = self.relayed.lock();
             relayed.wakers.extend(tasks.map(|it| it.waker));
             // A task may be stuck behind blocking code, so up to one for each worker is pending.
-            if relayed.tasks < runtime.metrics().num_workers() {
+            if relayed.tasks < self.workers {
                 relayed.tasks += 1;
                 drop(relayed);
                 let relayed = Arc::clone(&self.relayed);

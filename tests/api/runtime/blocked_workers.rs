@@ -280,3 +280,42 @@ async fn a_subscriber_that_is_set_after_connecting_gets_background_events() {
         .await
         .expect("the loss is logged");
 }
+
+#[test]
+fn a_caller_that_blocks_after_its_grant_stalls_no_other_task() {
+    let mut builder = Builder::new_multi_thread();
+    let runtime = builder
+        .worker_threads(2)
+        .global_queue_interval(1)
+        .enable_all()
+        .build()
+        .unwrap();
+    let server = RedisServer::start();
+    let connect = Router::builder()
+        .node("a", server.url())
+        .init(Init::Now)
+        .connect();
+    let router = runtime.block_on(connect).unwrap();
+    let (beat, beats) = mpsc::channel();
+    runtime.spawn(async move {
+        while beat.send(()).is_ok() {
+            tokio::time::sleep(ms(0)).await;
+        }
+    });
+    let caller = runtime.spawn(async move {
+        tokio::time::sleep(ms(5)).await;
+        for _ in 0..300 {
+            let _guard = router.acquire(KEY).await.unwrap();
+            beats.try_iter().for_each(drop);
+            beats
+                .recv_timeout(TEST_TIMEOUT)
+                .expect("the other task runs");
+        }
+    });
+    while !caller.is_finished() {
+        // Keeps the idle worker driving the timers.
+        runtime.spawn(async {});
+        std::thread::sleep(ms(2));
+    }
+    runtime.block_on(caller).unwrap();
+}
