@@ -89,10 +89,6 @@ impl Call for Acquire {
         self.key.as_ref().ok()
     }
 
-    fn has_valid_keys(&self) -> bool {
-        self.key.is_ok()
-    }
-
     fn is_lost(held: &Guard) -> bool {
         held.loss().is_some()
     }

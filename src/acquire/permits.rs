@@ -269,10 +269,6 @@ impl Call for AcquirePermit {
         self.key.as_ref().ok()
     }
 
-    fn has_valid_keys(&self) -> bool {
-        self.key.is_ok()
-    }
-
     fn is_lost(held: &PermitGuard) -> bool {
         held.loss().is_some()
     }

@@ -20,9 +20,7 @@ pub(super) trait Call: IntoFuture<IntoFuture = Acquiring<Self::Held>> {
 
     fn with_settings(&self, settings: Acquire) -> Self;
 
-    /// Returns false if the call will fail for its keys, and so need not wait for a connection.
-    fn has_valid_keys(&self) -> bool;
-
+    /// Returns `None` if the call will fail for its keys, and so need not wait for a connection.
     fn first_key(&self) -> Option<&Key>;
 
     /// Takes the lock on a connected router, and records the grant in `metrics`.
@@ -50,7 +48,7 @@ pub(super) fn run<C: Call>(mut call: C) -> impl Future<Output = Result<C::Held, 
         // a task that acquires in a loop would starve other tasks.
         coop::consume_budget().await;
         let mut metrics = CallMetrics::begin(call.settings().leases.counters());
-        if !call.settings().leases.readiness.is_connected() && call.has_valid_keys() {
+        if !call.settings().leases.readiness.is_connected() && call.first_key().is_some() {
             let connected = Box::pin(async {
                 let key = call.first_key().cloned();
                 call.settings_mut().await_connect(key).await

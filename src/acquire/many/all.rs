@@ -193,10 +193,6 @@ impl Call for AcquireAll {
         self.keys.as_ref().ok()?.first()
     }
 
-    fn has_valid_keys(&self) -> bool {
-        self.keys.as_ref().is_ok_and(|keys| !keys.is_empty())
-    }
-
     fn is_lost(held: &GuardSet) -> bool {
         held.loss().is_some()
     }
