@@ -100,8 +100,12 @@ pub(super) fn check_database(url: &str, own: u64) -> Result<(), String> {
 pub(crate) fn ignored_fields(url: &str) -> Vec<&str> {
     let is_used =
         |name, value| is_tls_switch(name) || is_tls_scheme(name, value) || is_database(name);
-    let ignored =
-        parameters(url).filter(|&(name, value)| is_ignorable(name) && !is_used(name, value));
+    // These names are logged, so only `&` separates them: a password may contain a `;` or `?`.
+    let (_, query) = url.split_once('?').unwrap_or_default();
+    let ignored = query
+        .split('&')
+        .map(|field| field.split_once('=').unwrap_or((field, "")))
+        .filter(|&(name, value)| is_ignorable(name) && !is_used(name, value));
     // PHP clients nest their options, as in `ssl[cafile]`.
     ignored
         .filter_map(|(name, _)| name.split(['[', '%']).next())
@@ -159,4 +163,15 @@ pub(super) fn check_protocol(fields: &Fields<'_>) -> Result<(), String> {
 pub(super) fn is_word(text: &str) -> bool {
     let is_part = |char: char| char.is_ascii_alphanumeric() || "._-".contains(char);
     !text.is_empty() && text.chars().all(is_part)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn no_part_of_a_password_is_an_ignored_parameter() {
+        assert_eq!(
+            super::ignored_fields("unix:///s?pass=one;two?three&pool=4"),
+            ["pool"]
+        );
+    }
 }
