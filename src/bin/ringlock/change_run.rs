@@ -99,7 +99,7 @@ pub(crate) async fn run(
             let mut report = ChangeReport::new(report, &before);
             let view = router.view();
             let configured = if config.has_only_seeds() {
-                implied_by_urls(&config, before.topology(), view.topology())?
+                implied_by_urls(&config, &before, view.topology())?
             } else {
                 key_prefix::adopted(&config, view.topology()).layout()
             };
@@ -135,11 +135,7 @@ pub(crate) async fn run(
 
 /// Returns the topology that the routers are taken to be configured with, if `config` is a list of URLs.
 /// Where those say nothing, it is the one from `before` the change.
-fn implied_by_urls(
-    config: &Config,
-    before: &Topology,
-    after: &Topology,
-) -> Result<Topology, Failure> {
+fn implied_by_urls(config: &Config, before: &View, after: &Topology) -> Result<Topology, Failure> {
     let address = |node| Ok(cluster::Node::new(config, node)?.server.address());
     let listed = config
         .nodes
@@ -148,11 +144,13 @@ fn implied_by_urls(
         .collect::<Result<Vec<_>, Failure>>()?;
     let has =
         |topology: &Topology, node: &Node| topology.nodes.iter().any(|it| it.name == node.name);
+    // The URLs may list the new nodes of a change that was rolled back.
+    let (planned, before) = (before.next().unwrap_or(after), before.topology());
     let mut implied = before.clone();
     implied
         .nodes
         .retain(|it| has(after, it) || listed.contains(&it.address));
-    let added = after
+    let added = planned
         .nodes
         .iter()
         .filter(|it| !has(before, it) && listed.contains(&it.address));

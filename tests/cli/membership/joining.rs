@@ -216,3 +216,18 @@ fn a_node_that_is_listed_before_it_joins_fails_no_check() {
         assert_eq!(run.json()["differences"], serde_json::json!([]), "{run:?}");
     }
 }
+
+#[test]
+fn an_abort_reports_the_node_that_the_urls_still_list() {
+    let testbed = Testbed::with_times(4, 3, 1, "");
+    let urls = testbed.urls();
+    let plan = testbed.plan(&["add", "d", "--url", &urls[3]]);
+    testbed.interrupt(&["apply", &plan], crate::support::testbed::JOINT);
+    let run = testbed.run(&["--nodes", &urls.join(","), "abort", "--json"]);
+    let expected = ["node d is in the configuration but not in the cluster"];
+    assert_eq!(
+        run.json()["differences"],
+        serde_json::json!(expected),
+        "{run:?}"
+    );
+}
