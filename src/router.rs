@@ -17,6 +17,7 @@ use crate::acquire::inspect::HeldKey;
 use crate::acquire::many::{AcquireAll, AcquireMany};
 use crate::acquire::permits::{Permits, Semaphores};
 use crate::acquire::watch::Holders;
+use crate::cluster::startup::readmission;
 use crate::config::IntoConfig;
 use crate::error::Error;
 use crate::lease::closing::shutdown::ShutdownReport;
@@ -586,7 +587,9 @@ impl Router {
     /// A dropped call has still closed the router. It revokes nothing before its timeout.
     #[doc(alias = "close")]
     pub async fn graceful_shutdown(&self, timeout: Duration) -> ShutdownReport {
-        self.leases.graceful_shutdown(timeout).await
+        let report = self.leases.graceful_shutdown(timeout).await;
+        self.finish_first_steps().await;
+        report
     }
 
     /// Closes the router without waiting for its holders: waiting and later acquires on all handles
@@ -601,7 +604,16 @@ impl Router {
     /// # Cancel safety
     /// A dropped call has still closed the router.
     pub async fn shutdown(self) -> bool {
-        self.leases.shutdown().await
+        let is_released = self.leases.shutdown().await;
+        self.finish_first_steps().await;
+        is_released
+    }
+
+    /// Waits for the recovery steps that were due at the connect (M13).
+    pub(crate) async fn finish_first_steps(&self) {
+        if self.check_origin().is_ok() {
+            readmission::finish(&self.leases.nodes()).await;
+        }
     }
 
     pub(crate) fn check_origin(&self) -> Result<(), Error> {

@@ -78,7 +78,10 @@ fn run_boxed(executor: &Executor, work: Boxed<()>) -> Result<(), Error> {
 impl Drop for BackgroundRuntime {
     fn drop(&mut self) {
         let router = self.router.clone();
-        let _ = self.run(async move { router.drained().await });
+        let _ = self.run(async move {
+            router.finish_first_steps().await;
+            router.drained().await
+        });
     }
 }
 

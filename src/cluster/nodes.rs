@@ -145,11 +145,13 @@ impl ViewNodes {
     /// Handles a STALE reply by refreshing the cluster state, unless a newer view is already known.
     /// Returns true if a retry may now succeed.
     pub(crate) async fn catch_up(&self, deadline: Option<Instant>) -> Result<bool, Error> {
+        let limit = clock::now() + self.refresh_timeout();
+        let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
+        // M13: those steps may readmit the node, and the process may exit once this call has failed.
+        self.refresh.await_first_steps(deadline).await;
         if self.newest().is_some() {
             return Ok(true);
         }
-        let limit = clock::now() + self.refresh_timeout();
-        let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
         let refreshed = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
         match refreshed.error {
             Some(error) if self.newest().is_none() => Err(error),
@@ -295,6 +297,7 @@ impl ViewNodes {
     /// or is not yet known to await readmission.
     pub(crate) fn needs_refresh(&self, node: NodeIndex, serving: Option<ViewId>) -> bool {
         serving.is_some_and(|view| view.epoch > self.view.id().epoch)
+            || self.refresh.has_first_steps()
             || self.returning.lock().iter().all(|other| other.node != node)
     }
 

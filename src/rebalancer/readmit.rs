@@ -13,8 +13,7 @@ use crate::rebalancer::executor::{Executor, POLL_INTERVAL};
 impl Rebalancer {
     /// Readmits the members that lost their data, after waiting out their quarantine.
     ///
-    /// Every running router does this automatically. Use this call if all your processes exit
-    /// within `max_ttl + view_lease`, so that each would restart the wait and none would finish it.
+    /// Every router does this automatically. Use this call to wait for the result.
     ///
     /// The call succeeds once all of `nodes` serve the view or, if `nodes` is empty, once every
     /// reachable member does. A member that becomes unreachable during its quarantine gets the blocked
@@ -32,7 +31,7 @@ impl Rebalancer {
     /// - [`Cluster`](RebalanceError::Cluster): another cluster operation failed.
     ///
     /// # Cancel safety
-    /// May be dropped at any point; the next call starts the wait again.
+    /// May be dropped at any point.
     pub async fn readmit(
         &self,
         nodes: impl IntoIterator<Item = String>,

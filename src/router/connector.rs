@@ -105,14 +105,14 @@ impl Connector {
             .with_node_timeout(config.router.node_timeout);
         leases.membership.set_connected(nodes, known.clone());
         reconciler::start(&leases.membership, &leases.executor);
-        let steps =
-            readmits.then(|| readmission::start(Arc::clone(&leases.membership), &leases.executor));
-        // The calls of a lazy router do not wait for those steps.
+        if readmits {
+            readmission::start(Arc::clone(&leases.membership), &leases.executor);
+        }
         let in_effect = config.router.clone().key_prefix(registry.key_prefix());
         leases.set_connected(in_effect.reserved_keys());
-        drop(leases);
-        if let Some(steps) = steps {
-            let _ = steps.await;
+        // The shutdown of a runtime cannot wait for its own tasks.
+        if leases.executor.blockable_runtime().is_some() {
+            readmission::finish(&leases.nodes()).await;
         }
         Ok(())
     }

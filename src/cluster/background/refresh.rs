@@ -17,6 +17,8 @@ pub(crate) struct RefreshSignal {
     /// The highest epoch whose fence counters are known to be nearly exhausted.
     exhausted: AtomicU32,
     outcome: watch::Sender<RefreshOutcome>,
+    /// Has a receiver while the steps that were due at the connect are being taken (M13).
+    first_steps: watch::Sender<()>,
 }
 
 /// The result of a refresh.
@@ -38,6 +40,7 @@ impl Default for RefreshSignal {
             begun: AtomicU64::new(0),
             exhausted: AtomicU32::new(0),
             outcome: watch::Sender::default(),
+            first_steps: watch::Sender::default(),
         }
     }
 }
@@ -70,6 +73,21 @@ impl RefreshSignal {
         let done = over.wait_for(|refreshed| refreshed.number >= needed);
         let refreshed = clock::within(deadline, done).await?.ok()?;
         Some(refreshed.clone())
+    }
+
+    /// Marks the steps that were due at the connect as running, until the result is dropped.
+    pub(crate) fn begin_first_steps(&self) -> watch::Receiver<()> {
+        self.first_steps.subscribe()
+    }
+
+    pub(crate) fn has_first_steps(&self) -> bool {
+        !self.first_steps.is_closed()
+    }
+
+    pub(crate) async fn await_first_steps(&self, deadline: Instant) {
+        if self.has_first_steps() {
+            clock::within(Some(deadline), self.first_steps.closed()).await;
+        }
     }
 
     /// Waits for a refresh request. Returns false if none arrives by `due`.

@@ -3,17 +3,19 @@
 
 use std::sync::Arc;
 
-use tokio::sync::oneshot;
-
 use crate::clock;
 use crate::cluster::membership::Membership;
+use crate::cluster::nodes::ViewNodes;
 use crate::proto::membership::decision::Poll;
 use crate::proto::membership::view::View;
+use crate::proto::time::Instant;
 use crate::runtime::executor::Executor;
 use crate::runtime::exit::Flush;
 
 /// Keeps the reconciler running, even if the router is dropped.
-struct DueSteps(Arc<Membership>);
+struct DueSteps {
+    _membership: Arc<Membership>,
+}
 
 impl Flush for DueSteps {
     fn is_flushed(&self) -> bool {
@@ -32,21 +34,32 @@ pub(crate) fn may_be_due(view: &View, seeds: &Poll) -> bool {
     seeds.can_vote(view) && view.members().any(|it| is_out(&it.name))
 }
 
-/// Has the reconciler take the steps that need no wait. The result completes afterward.
-pub(crate) fn start(membership: Arc<Membership>, executor: &Executor) -> oneshot::Receiver<()> {
-    let (steps, (sender, done)) = (Arc::new(DueSteps(membership)), oneshot::channel());
+/// Has the reconciler take the steps that need no wait, beside the router's calls.
+pub(crate) fn start(membership: Arc<Membership>, executor: &Executor) {
+    let (nodes, steps) = (
+        membership.current(),
+        Arc::new(DueSteps {
+            _membership: membership,
+        }),
+    );
+    let (running, deadline) = (nodes.refresh.begin_first_steps(), deadline(&nodes));
     executor.exit_work.add(Arc::downgrade(&steps) as _);
     executor.spawn(async move {
-        let nodes = steps.0.current();
-        let deadline = clock::now() + 2 * nodes.refresh_timeout();
         while nodes
             .refresh
             .poll(Some(deadline))
             .await
             .is_some_and(|it| it.has_more)
         {}
-        drop((nodes, steps));
-        let _ = sender.send(());
+        drop((nodes, steps, running));
     });
-    done
+}
+
+/// Waits for those steps, before the process exits.
+pub(crate) async fn finish(nodes: &ViewNodes) {
+    nodes.refresh.await_first_steps(deadline(nodes)).await;
+}
+
+fn deadline(nodes: &ViewNodes) -> Instant {
+    clock::now() + 2 * nodes.refresh_timeout()
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use ringlock::{Config, Router, blocking};
 use ringlock_test_support::wait_until;
 
 use crate::support::operator::succeed;
@@ -76,24 +77,47 @@ fn jobs_end_a_seal_whether_or_not_its_server_restarts() {
 }
 
 #[test]
-fn two_lazy_routers_with_one_call_each_readmit_a_replica() {
-    let mut testbed = Testbed::with_times(3, 3, 3, "");
-    testbed.servers[2].restart();
-    let job = || {
-        tokio::runtime::Runtime::new().unwrap().block_on(async {
-            let config = ringlock::Config::load(testbed.file()).unwrap();
-            let router = ringlock::Router::connect_lazy(config).unwrap();
-            drop(router.acquire("k").await.unwrap());
-        });
-    };
-    job();
-    assert!(
-        field(&testbed, "excluded").is_some(),
-        "the runtime did not wait"
-    );
-    age_quarantine(&testbed, 60);
-    job();
-    wait_until(QUARANTINE, "the node serves", || serves(&testbed));
+fn two_routers_with_one_call_each_readmit_a_replica() {
+    let jobs: [fn(Config); 4] = [
+        |config| in_runtime(async { Router::connect_lazy(config) }),
+        |config| in_runtime(Router::connect(config)),
+        |config| {
+            drop(
+                blocking::Router::connect(config)
+                    .unwrap()
+                    .acquire("k")
+                    .lock()
+                    .unwrap(),
+            )
+        },
+        |config| {
+            drop(
+                blocking::Router::connect_lazy(config)
+                    .unwrap()
+                    .acquire("k")
+                    .lock()
+                    .unwrap(),
+            )
+        },
+    ];
+    for job in jobs {
+        let mut testbed = Testbed::with_times(3, 3, 3, "");
+        let config = Config::load(testbed.file()).unwrap();
+        testbed.servers[2].restart();
+        job(config.clone());
+        assert!(
+            field(&testbed, "excluded").is_some(),
+            "the exit did not wait"
+        );
+        age_quarantine(&testbed, 60);
+        job(config);
+        wait_until(QUARANTINE, "the node serves", || serves(&testbed));
+    }
+}
+
+fn in_runtime(connect: impl Future<Output = ringlock::Result<Router>>) {
+    let job = async { drop(connect.await.unwrap().acquire("k").await.unwrap()) };
+    tokio::runtime::Runtime::new().unwrap().block_on(job);
 }
 
 /// A router of version 0.2.1 stores no progress, and would wait again for a new nonce.
