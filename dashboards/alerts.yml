@@ -36,6 +36,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: node {{ $labels.node }} grants no locks"
 
+      - alert: RinglockNodeFailedOver
+        expr: max by (job, node) (ringlock_node_failed_over) == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: the keys of node {{ $labels.node }} have moved to other nodes"
+
       - alert: RinglockChangeHangs
         expr: max by (job) (ringlock_view_joint) == 1
         for: 1h

@@ -51,7 +51,7 @@ fi
 # The fuzz targets are no part of the workspace.
 RUSTFLAGS="--cfg fuzzing" CARGO_TARGET_DIR=target/fuzz cargo check --manifest-path fuzz/Cargo.toml
 TORTURE_RECOVERY_SEEDS=0..200 cargo test --all-features --test torture -- --exact recovery --nocapture
-for preset in all kills network clocks memory changes single majority rolling cluster service; do
+for preset in all kills network clocks memory changes single majority rolling cluster service shards; do
   scripts/torture.sh --minutes "$minutes" --preset "$preset"
 done
 for preset in all majority rolling kills; do

@@ -154,6 +154,11 @@ pub struct RouterConfig {
     /// Whether shared (read) leases are enabled. This is a cluster-wide setting. Versions of
     /// ringlock without [`Acquire::shared`](crate::Acquire::shared) cannot use such a cluster.
     pub shared_leases: bool,
+    /// Whether the keys of a dead node move to its ring successors automatically. This cluster-wide
+    /// setting needs three or more nodes, and versions up to 0.2.1 cannot use such a cluster. See the
+    /// guide's section on [automatic failover](crate::guide::operations#automatic-failover).
+    #[serde(skip_serializing_if = "is_default")]
+    pub failover: bool,
     /// How long a node with pending lock requests may go without replying. Must be between 1 ms and
     /// half of `ttl`, and is also capped at half of each lease's own TTL. The default is 5% of the
     /// lease's TTL, clamped to between 50 ms and 1 s.
@@ -208,6 +213,7 @@ impl Default for RouterConfig {
             hand_overs: MAX_LOCAL_HANDOFFS,
             retain: Duration::ZERO,
             shared_leases: false,
+            failover: false,
             node_timeout: None,
             connect_timeout: Duration::from_secs(5),
             key_prefix: DEFAULT_KEY_PREFIX.into(),
@@ -374,6 +380,7 @@ impl Config {
         }
         .with_key_prefix(&self.router.key_prefix)
         .with_on_data_loss(self.router.on_data_loss)
+        .with_failover(self.router.failover)
         .canonical()
     }
 
@@ -465,6 +472,11 @@ impl Config {
         {
             topology.replicas = 1;
         }
+        // URLs may name only some nodes.
+        if self.only_seeds {
+            topology = topology.without_unusable_failover();
+        }
+        topology.check_failover()?;
         let nonce = |node: &Node| (node.name.clone(), "trial".into());
         let nonces = topology.nodes.iter().map(nonce).collect();
         Ok(View::stable(1, topology, &nonces)?)
@@ -569,6 +581,7 @@ setters! {
         retain: Duration = retain;
         max_local_handoffs: u32 = max_local_handoffs;
         shared_leases: bool = shared_leases;
+        failover: bool = failover;
         node_timeout: Duration = Some(node_timeout);
         connect_timeout: Duration = connect_timeout;
         key_prefix: impl Into<String> = key_prefix.into();

@@ -35,6 +35,7 @@ mod change;
 mod error;
 mod evictions;
 mod executor;
+mod failover;
 mod force;
 mod joining;
 mod plan;
@@ -117,6 +118,8 @@ pub enum Phase {
     Blocked(Vec<(String, Obstacle)>),
     /// A seal waits for these nodes.
     Queued(Vec<(String, SealBlocker)>),
+    /// The call waits for an automatic failover, or for a node's keys to move back.
+    Failover,
 }
 
 /// The result of a change.
@@ -176,7 +179,7 @@ impl Rebalancer {
     ) -> Result<Plan, RebalanceError> {
         let view_nodes = self.refreshed().await?;
         let view = &view_nodes.view;
-        if view.next().is_some() {
+        if view.planned_next().is_some() {
             return Err(RebalanceError::UnderWay { view: view.id() });
         }
         let mut to = view.topology().clone();
@@ -303,7 +306,9 @@ impl Rebalancer {
         let is_only_exclusion = view.id().epoch == plan.parent.epoch + 1
             && is_exclusion(view)
             && *view.topology() == plan.from;
-        if view.id() != plan.parent && !is_begun && !is_only_exclusion {
+        let is_only_failover = (view.plans_since()..view.id().epoch).contains(&plan.parent.epoch)
+            && *view.topology() == plan.from;
+        if view.id() != plan.parent && !is_begun && !is_only_exclusion && !is_only_failover {
             return Err(RebalanceError::Outdated {
                 planned: plan.parent,
                 current: view.id(),
@@ -332,6 +337,9 @@ impl Rebalancer {
     pub async fn resume(&self, progress: impl FnMut(&Progress)) -> Result<Report, RebalanceError> {
         let view_nodes = self.refreshed().await?;
         let view = &view_nodes.view;
+        if view.is_automatic_change() {
+            return self.await_automatic_change(progress).await;
+        }
         let Some(to) = view.next().cloned() else {
             return Err(RebalanceError::NothingUnderWay { view: view.id() });
         };
@@ -341,7 +349,7 @@ impl Rebalancer {
     }
 
     /// Rolls back the change in progress, whichever process started it. A rollback does not wait
-    /// for leases to expire.
+    /// for leases to expire. An automatic failover is left alone.
     ///
     /// # Errors
     /// [`RebalanceError::NothingUnderWay`], and the errors of [`apply`](Self::apply).
@@ -352,7 +360,7 @@ impl Rebalancer {
     /// Like [`apply`](Self::apply).
     pub async fn abort(&self, progress: impl FnMut(&Progress)) -> Result<Report, RebalanceError> {
         let view_nodes = self.refreshed().await?;
-        if view_nodes.view.next().is_none() {
+        if view_nodes.view.planned_next().is_none() {
             let view = view_nodes.view.id();
             return Err(RebalanceError::NothingUnderWay { view });
         }
@@ -378,9 +386,9 @@ impl Rebalancer {
     #[doc(hidden)]
     pub async fn outdate_plans(
         &self,
-        progress: impl FnMut(&Progress),
+        mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let view_nodes = self.refreshed().await?;
+        let view_nodes = self.refreshed_after_failover(&mut progress).await?;
         let _note = abort_note::Note::write(&self.leases).await;
         Executor::new(self, &view_nodes, Goal::Abort)
             .outdating()
@@ -411,6 +419,7 @@ impl fmt::Display for Phase {
             Self::Quarantine => f.write_str("quarantine"),
             Self::Joint => f.write_str("joint"),
             Self::Settling => f.write_str("settling"),
+            Self::Failover => f.write_str("failover"),
             Self::Renewing => f.write_str("renewing"),
             Self::Blocked(nodes) => write!(f, "blocked: {}", obstacles(nodes)),
             Self::Queued(nodes) => write!(f, "waiting: {}", obstacles(nodes)),

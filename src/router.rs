@@ -61,7 +61,7 @@ pub struct Route {
     pub replicas: Vec<Arc<str>>,
     /// The number of `replicas` that must grant the lock.
     pub quorum: usize,
-    /// All nodes in ring order, starting with the owner.
+    /// All nodes in ring order, starting with the owner. Those that have failed over come last.
     pub successors: Vec<Arc<str>>,
     /// The view (version of the cluster's membership) that the route was computed from.
     pub view: ViewId,
@@ -376,16 +376,18 @@ impl Router {
         let name = |node| Arc::clone(&view_nodes.handle(node).name);
         let placement = view_nodes.view.place(&key);
         let replicas: Vec<Arc<str>> = placement.nodes().iter().copied().map(name).collect();
+        let mut successors: Vec<_> = view_nodes
+            .view
+            .ring()
+            .successors(key.as_bytes())
+            .map(name)
+            .collect();
+        successors.sort_by_key(|name| view_nodes.view.out().contains(&**name));
         Ok(Route {
             owner: Arc::clone(&replicas[0]),
             quorum: majority(replicas.len()),
             replicas,
-            successors: view_nodes
-                .view
-                .ring()
-                .successors(key.as_bytes())
-                .map(name)
-                .collect(),
+            successors,
             view: view_nodes.view.id(),
         })
     }

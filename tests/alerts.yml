@@ -36,11 +36,14 @@ tests:
         values: 0x100 1x20 0x80
       - series: 'ringlock_queue{job="shop",node="a"}'
         values: 900x200
+      - series: 'ringlock_node_failed_over{job="shop",node="a"}'
+        values: 0x200
     alert_rule_test:
       - { eval_time: 1h, alertname: RinglockLeaseLost }
       - { eval_time: 1h, alertname: RinglockEntriesGone }
       - { eval_time: 1h, alertname: RinglockNoQuorum }
       - { eval_time: 1h, alertname: RinglockNodeOut }
+      - { eval_time: 1h, alertname: RinglockNodeFailedOver }
       - { eval_time: 1h, alertname: RinglockChangeHangs }
       - { eval_time: 1h, alertname: RinglockNodeOverloaded }
 
@@ -51,6 +54,8 @@ tests:
         values: 0x140 1x20
       - series: 'ringlock_gone_total{job="shop"}'
         values: 0x140 2x20
+      - series: 'ringlock_node_failed_over{job="shop",node="a"}'
+        values: 0x102 1x58
       - series: 'ringlock_acquires_total{job="shop",outcome="no_quorum"}'
         values: 0+5x160
       - series: 'ringlock_node_state{job="shop",node="a",state="serving"}'
@@ -86,6 +91,12 @@ tests:
           - exp_labels: { job: shop, node: a, severity: critical }
             exp_annotations:
               summary: "shop: node a grants no locks"
+      - eval_time: 72m
+        alertname: RinglockNodeFailedOver
+        exp_alerts:
+          - exp_labels: { job: shop, node: a, severity: warning }
+            exp_annotations:
+              summary: "shop: the keys of node a have moved to other nodes"
       - eval_time: 72m
         alertname: RinglockChangeHangs
         exp_alerts:

@@ -3,6 +3,7 @@
 pub(crate) mod address_checks;
 pub(crate) mod bare_majority;
 pub(crate) mod counter_floors;
+pub(crate) mod failure_detectors;
 pub(crate) mod large_calls;
 pub(crate) mod late_waiters;
 pub(crate) mod permits;

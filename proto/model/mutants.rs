@@ -24,6 +24,7 @@ use crate::scenarios::changes::{
     PAXOS_WIPE, RAISED, RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK,
     WIPED_TWICE,
 };
+use crate::scenarios::dead_shards::{NEW_EPOCH_WHILE_OUT, OUT_AND_BACK, TAKEN_OUT_BRIEFLY};
 use crate::scenarios::deployments::{
     DEMOTED_UNSEEN, DURABLE, EMPTY_MEMBER_OF_TWO, FAILBACK, FAILED_CHECK, FAILOVER,
     FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START, LARGER_FILE,
@@ -167,6 +168,9 @@ each_is_caught! { Mutant;
     without_a_wait_for_what_a_new_owner_forgot: NoJointPhaseWait in FORGOTTEN_JOINT_PHASE,
     with_a_joint_phase_one_tick_early: ShortJointPhaseWait in SHRINK,
     without_the_view_lease_in_the_wait: NoViewLeaseWait in OUT_OF_REACH_BRIEFLY,
+    without_the_view_lease_for_dead_shards: NoViewLeaseWait in TAKEN_OUT_BRIEFLY,
+    without_a_wait_for_dead_shards: NoJointPhaseWait in OUT_AND_BACK,
+    with_dead_shards_forgotten: OutForgotten in NEW_EPOCH_WHILE_OUT,
     without_confirmation_in_a_change: NoConfirmation in OUT_OF_REACH,
     with_a_third_that_confirms: FewConfirm in OUT_OF_REACH,
     with_a_quarter_that_confirms: FewConfirm in OUT_OF_REACH_OF_FOUR,
@@ -441,5 +445,17 @@ mod shared_checks {
     each_is_caught! { Mutant;
         with_the_age_of_a_shared_check_ignored: AgeIgnored in SHARED_CHECK,
         with_a_shared_check_after_a_push: DoubtRemoved in SHARED_CHECK,
+    }
+}
+
+/// Mutants of the rules for automatic failover.
+mod failure_detectors {
+    use crate::components::failure_detectors::{DETECTORS, Mutant, is_caught};
+
+    each_is_caught! { Mutant;
+        without_a_veto: NoVeto in DETECTORS,
+        without_backing_off: NoBackOff in DETECTORS,
+        with_an_early_return: ReturnsEarly in DETECTORS,
+        with_only_the_proposer_finishing: OnlyProposerFinishes in DETECTORS,
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod changes;
+pub(crate) mod dead_shards;
 pub(crate) mod deployments;
 pub(crate) mod forgotten;
 pub(crate) mod grace;

@@ -54,6 +54,43 @@ impl ReplicaSets {
         })
     }
 
+    /// Returns the sets in which the `avoided` members give way to their successors. They stay, last, in a
+    /// set that the others cannot fill.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn avoiding(self, avoided: &BTreeSet<String>) -> Self {
+        if avoided.is_empty() {
+            return self;
+        }
+        let (rules, owners) = (
+            Constraints::number(&self.ring, self.replicas),
+            self.ring.owners(),
+        );
+        let is_avoided: Vec<_> = self
+            .ring
+            .members()
+            .iter()
+            .map(|it| avoided.contains(it.name()))
+            .collect();
+        let (mut rows, mut preferred) = (Vec::with_capacity(self.rows.len()), self.replicas);
+        for i in 0..owners.len() {
+            let (start, walk) = (rows.len(), owners[i..].iter().chain(&owners[..i]).copied());
+            rules.fill(
+                &mut rows,
+                start,
+                preferred,
+                walk.clone().filter(|it| !is_avoided[it.get()]),
+            );
+            // Every walk finds the same number (see `Constraints::new`), so later ones can stop there.
+            preferred = rows.len() - start;
+            rules.fill(&mut rows, start, self.replicas, walk);
+        }
+        Self {
+            rows: rows.into(),
+            ..self
+        }
+    }
+
     /// Returns the ring.
     #[must_use]
     pub fn ring(&self) -> &Ring {
@@ -141,15 +178,8 @@ fn constrained_rows(ring: &Ring, rules: &Constraints) -> Vec<NodeIndex> {
     let owners = ring.owners();
     let mut rows = Vec::with_capacity(owners.len() * rules.replicas);
     for i in 0..owners.len() {
-        let start = rows.len();
-        for &member in owners[i..].iter().chain(&owners[..i]) {
-            if rows.len() == start + rules.replicas {
-                break;
-            }
-            if rules.admit(&rows[start..], member) {
-                rows.push(member);
-            }
-        }
+        let (start, walk) = (rows.len(), owners[i..].iter().chain(&owners[..i]).copied());
+        rules.fill(&mut rows, start, rules.replicas, walk);
     }
     rows
 }
@@ -240,6 +270,23 @@ impl Constraints {
     fn is_unconstrained(&self) -> bool {
         let distinct: BTreeSet<_> = self.hosts.iter().collect();
         distinct.len() == self.hosts.len() && self.zones.iter().all(Option::is_none)
+    }
+
+    /// Adds members of `walk` to the set at `rows[start..]`, until it has `size` of them.
+    fn fill(
+        &self,
+        rows: &mut Vec<NodeIndex>,
+        start: usize,
+        size: usize,
+        mut walk: impl Iterator<Item = NodeIndex>,
+    ) {
+        while rows.len() < start + size
+            && let Some(member) = walk.next()
+        {
+            if self.admit(&rows[start..], member) {
+                rows.push(member);
+            }
+        }
     }
 
     /// Returns true if `member` may join `set`. The host check also rejects duplicates.

@@ -101,6 +101,7 @@ impl Membership {
             return;
         }
         events::moved(nodes.view.id(), view.id(), view.next().is_some());
+        events::failover(&nodes.view, &view);
         let meter = &self.counters.meter;
         meter.moved(view.id(), view.next().is_some());
         self.registry.retire(&view);

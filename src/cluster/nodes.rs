@@ -16,6 +16,7 @@ use crate::node::{Node, ReplyTimeout, ReplyTo, Sink};
 use crate::proto::confirmation::{Confirmations, Probe};
 use crate::proto::lease::{EPOCH_RENEWAL_THRESHOLD, Key, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
+use crate::proto::membership::failover::is_silence;
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
@@ -64,6 +65,8 @@ pub(crate) struct ViewNodes {
     pub(crate) returning: Mutex<Vec<Returning>>,
     /// Why a vote cannot readmit nodes, as of the last refresh.
     outlook: Mutex<Option<Outlook>>,
+    /// When the next step of an automatic failover is due, as of the last refresh.
+    pub(crate) failover_due: Mutex<Option<Instant>>,
     /// Reachable nodes that rejected a request needed for recovery, with their errors.
     refusing: Mutex<Vec<(NodeIndex, NodeError)>>,
     /// A node of the next topology that refuses this router's user.
@@ -90,6 +93,7 @@ impl ViewNodes {
                 view: Arc::clone(&view),
                 node,
             });
+            handle.meter.set_out(view.out().contains(&*handle.name));
             handle.node.set_longest_ttl(longest_ttl);
             handle.node.set_on_data_loss(view.on_data_loss());
         }
@@ -101,6 +105,7 @@ impl ViewNodes {
             created_at: clock::now(),
             returning: Mutex::default(),
             outlook: Mutex::default(),
+            failover_due: Mutex::default(),
             refusing: Mutex::default(),
             locked_out_by: OnceLock::new(),
             next: OnceLock::new(),
@@ -256,6 +261,14 @@ impl ViewNodes {
             Err(error) if self.newest().is_none() && self.may_be_removed(from, error) => {
                 self.refresh.wake()
             }
+            // K3: the patience counts from the first poll that misses the node.
+            Err(error)
+                if self.view.topology().failover()
+                    && is_silence(error)
+                    && self.handle(from).reply_time.mark_missed() =>
+            {
+                self.refresh.wake()
+            }
             _ => {}
         }
         self.handle(from).meter.on_reply(answer, took);
@@ -377,6 +390,9 @@ impl ViewNodes {
             cause @ (Cause::NoView | Cause::OtherView(_)) => {
                 self.refused(|other| other == node).unwrap_or(cause)
             }
+            Cause::Failed(error) if is_silence(&error) => {
+                Cause::Failed(self.with_failover_note(node, error))
+            }
             cause => cause,
         };
         if cause != Cause::NoView {
@@ -390,6 +406,26 @@ impl ViewNodes {
         };
         let refused = is_due.then(|| self.refused(|_| true));
         refused.flatten().unwrap_or(cause)
+    }
+
+    /// Adds to the `error` of a silent node that its keys are moving.
+    fn with_failover_note(&self, node: NodeIndex, error: NodeError) -> NodeError {
+        let name = &*self.handle(node).name;
+        let is_going_out = self.view.is_moving(name) && !self.view.out().contains(name);
+        let Some(due) = self.failover_due.lock().filter(|_| is_going_out) else {
+            return error;
+        };
+        let seconds = due.saturating_since(clock::now()).as_secs() + 1;
+        error.with_note(&format!(
+            "its keys fail over to other nodes within about {seconds}s"
+        ))
+    }
+
+    /// Returns true if an attempt at `key` should not wait for `node` (K9).
+    pub(crate) fn skips(&self, node: NodeIndex, key: &Key) -> bool {
+        self.handle(node).reply_time.is_presumed_dead()
+            && self.view.topology().failover()
+            && self.view.replicas(key) > 1
     }
 
     /// Returns why a node that serves no view has not been readmitted yet, if known.

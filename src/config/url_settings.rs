@@ -11,7 +11,7 @@ use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::topology::Topology;
 
 /// The settings that a URL can have, besides the [`TIMES`].
-const SETTINGS: [&str; 4] = ["init", "replicas", "key_prefix", "on_data_loss"];
+const SETTINGS: [&str; 5] = ["init", "replicas", "failover", "key_prefix", "on_data_loss"];
 
 /// The times that a URL can have. The range of each depends only on earlier ones.
 const TIMES: [&str; 8] = [
@@ -85,8 +85,9 @@ impl UrlSettings {
         let text = percent_decode_str(encoded.trim_matches(['"', '\'']))
             .decode_utf8()
             .map_err(|error| invalid(error.to_string()))?;
-        let value = match text.parse::<u64>() {
-            Ok(number) if name == "replicas" => Value::from(number),
+        let value = match (name, text.parse::<u64>(), text.parse::<bool>()) {
+            ("replicas", Ok(number), _) => Value::from(number),
+            ("failover", _, Ok(is_on)) => Value::from(is_on),
             _ => Value::from(text),
         };
         let parsed = |value| parse(&BTreeMap::from([(name.into(), value)]));
@@ -192,7 +193,9 @@ impl Config {
         let default = RouterConfig::default().key_prefix;
         let served_prefix = format!("\"{}\"", served.key_prefix().unwrap_or(&default));
         let replicas = settings.replicas().map(|it| it.to_string());
+        let failover = settings.values.get("failover").map(Value::to_string);
         let pairs = [
+            ("failover", failover, served.failover().to_string(), REMEDY),
             ("key_prefix", prefix, served_prefix, Self::KEY_PREFIX_REMEDY),
             ("replicas", replicas, served.replicas.to_string(), REMEDY),
             (
@@ -238,6 +241,7 @@ impl Config {
         for name in self.url_settings.iter().flat_map(|it| it.values.keys()) {
             match &**name {
                 "replicas" => topology.replicas = own.replicas,
+                "failover" => topology = topology.with_failover(own.failover()),
                 "max_ttl" => topology.max_ttl_ms = own.max_ttl_ms,
                 "view_lease" => topology.view_lease_ms = own.view_lease_ms,
                 "on_data_loss" => topology = topology.with_on_data_loss(own.on_data_loss()),

@@ -76,6 +76,9 @@ pub enum Change {
     /// Changes whether the cluster continues immediately after a data loss. Switching to continue
     /// stops the routers that have not opted in.
     OnDataLoss(OnDataLoss),
+    /// Turns automatic failover on or off. Turning it on stops routers of versions up to 0.2.1. A plan
+    /// that leaves fewer than three nodes turns it off.
+    Failover(bool),
 }
 
 impl Change {
@@ -132,6 +135,7 @@ impl Change {
             Self::MaxTtl(span) => topology.max_ttl_ms = millis(*span),
             Self::ViewLease(span) => topology.view_lease_ms = millis(*span),
             Self::SharedLeases(are_on) => topology.shared_leases = *are_on,
+            Self::Failover(is_on) => *topology = topology.clone().with_failover(*is_on),
             Self::OnDataLoss(setting) => *topology = topology.clone().with_on_data_loss(*setting),
         }
         Ok(())

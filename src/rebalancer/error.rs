@@ -51,7 +51,15 @@ pub enum RebalanceError {
         /// The joint view.
         view: ViewId,
     },
-    /// No change is in progress.
+    /// The call has waited for an automatic failover that makes no progress.
+    #[error(
+        "the automatic failover in view {view} is overdue: it needs a majority of the nodes to accept writes; see `ringlock status`"
+    )]
+    FailoverBlocked {
+        /// The current view.
+        view: ViewId,
+    },
+    /// No change is in progress, other than an automatic failover.
     #[error("no change is in progress: view {view} is stable")]
     NothingUnderWay {
         /// The cluster's current, stable view.

@@ -241,7 +241,7 @@ impl<'a> Executor<'a> {
     /// one that starts afterward is not.
     fn is_overtaken(&self) -> bool {
         let (view, from) = (self.transition.view(), &self.from);
-        let has_other_end = match (view.next(), from.next()) {
+        let has_other_end = match (view.planned_next(), from.planned_next()) {
             (None, _) => false,
             (Some(_), None) => !self.is_outdating || view.since() > from.id().epoch + 1,
             (Some(_), Some(_)) => view.next() != from.next() || view.since() != from.since(),
@@ -401,6 +401,7 @@ fn progress_at(
         Action::Wait { until, reason } => {
             let phase = match reason {
                 WaitReason::Quarantine => Phase::Quarantine,
+                WaitReason::Leases if view.is_automatic_change() => Phase::Failover,
                 WaitReason::Leases => Phase::Joint,
             };
             (phase, Some(until.saturating_since(now)))
@@ -408,7 +409,7 @@ fn progress_at(
         Action::Blocked(nodes) => (Phase::Blocked(nodes.clone()), None),
         Action::Done if !missing.is_empty() => (Phase::Blocked(missing.to_vec()), None),
         Action::Propose(_) if !unready.is_empty() => (Phase::Blocked(unready.to_vec()), None),
-        _ if view.next().is_some() => (Phase::Joint, None),
+        _ if view.planned_next().is_some() => (Phase::Joint, None),
         _ if view.id() == from => (Phase::Beginning, None),
         _ => (Phase::Settling, None),
     };

@@ -404,12 +404,14 @@ fn remaining_topology(
                 }
             }
         }
+        let topology = topology.without_unusable_failover();
         // Validate the topology before anything is changed.
         topology
             .check_labels(Some(stored))
             .map_err(ConfigError::from)?;
         let names = topology.nodes.iter().map(|node| node.name.clone());
         let nonces: Nonces = names.map(|name| (name, fresh_nonce())).collect();
+        topology.check_failover()?;
         View::stable(1, topology.clone(), &nonces)?;
         Ok(topology)
     };

@@ -89,7 +89,10 @@ pub type Detour = (Vec<String>, Vec<String>);
 impl Plan {
     pub(super) fn new(view: &View, to: Topology) -> Result<Self, RebalanceError> {
         let from = view.topology().clone();
-        let to = to.canonical();
+        let mut to = to.canonical();
+        if from.failover() {
+            to = to.without_unusable_failover();
+        }
         if from == to {
             return Err(RebalanceError::NothingToDo);
         }
@@ -237,6 +240,7 @@ fn only_in<'t>(one: &'t Topology, other: &'t Topology) -> impl Iterator<Item = &
 fn validated_moves(from: &Topology, to: &Topology) -> Result<Vec<Moves>, ConfigError> {
     check_duration_range("router.max_ttl", to.max_ttl())?;
     check_duration_range("router.view_lease", to.view_lease())?;
+    to.check_failover()?;
     // The rest is checked when the view takes effect.
     View::stable(1, to.clone(), &nonces(to))?;
     Ok(moves(from, to)?)
@@ -290,6 +294,49 @@ fn share(width: u128) -> f64 {
     (fraction(width) * SHARE_GRAIN).round() / SHARE_GRAIN
 }
 
+impl Plan {
+    /// Writes a line for each setting that changes.
+    fn write_settings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for change in self.from.permits_to(&self.to) {
+            writeln!(f, "{change}")?;
+        }
+        for limit in lowered(&self.from, &self.to) {
+            let PermitLimit { prefix, permits } = limit;
+            writeln!(
+                f,
+                "  holders of {prefix}* permits numbered {permits} or higher keep them, while lower numbers are still granted: more than {permits} may be in use until those leases end"
+            )?;
+        }
+        if self.from.shared_leases != self.to.shared_leases {
+            let state = if self.to.shared_leases { "on" } else { "off" };
+            writeln!(f, "router.shared_leases is turned {state}")?;
+        }
+        match (self.from.failover(), self.to.failover()) {
+            (false, true) => writeln!(
+                f,
+                "router.failover is turned on: processes of ringlock 0.2.1 or earlier stop working"
+            )?,
+            (true, false) => writeln!(f, "router.failover is turned off")?,
+            _ => {}
+        }
+        match (self.from.on_data_loss(), self.to.on_data_loss()) {
+            (OnDataLoss::Wait, OnDataLoss::Continue) => writeln!(
+                f,
+                "router.on_data_loss becomes \"continue\": after a data loss a key can have two holders"
+            )?,
+            (OnDataLoss::Continue, OnDataLoss::Wait) => writeln!(
+                f,
+                "router.on_data_loss becomes \"wait\": on a server that has evicted keys, all leases end and locking pauses once"
+            )?,
+            _ => {}
+        }
+        if self.from.format != self.to.format {
+            writeln!(f, "the ring's format changes: every key may move")?;
+        }
+        Ok(())
+    }
+}
+
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |names: Vec<&str>| match names.as_slice() {
@@ -318,34 +365,7 @@ impl fmt::Display for Plan {
                 writeln!(f, "  {from} -> {to}  {}", percent(*share))?;
             }
         }
-        for change in self.from.permits_to(&self.to) {
-            writeln!(f, "{change}")?;
-        }
-        for limit in lowered(&self.from, &self.to) {
-            let PermitLimit { prefix, permits } = limit;
-            writeln!(
-                f,
-                "  holders of {prefix}* permits numbered {permits} or higher keep them, while lower numbers are still granted: more than {permits} may be in use until those leases end"
-            )?;
-        }
-        if self.from.shared_leases != self.to.shared_leases {
-            let state = if self.to.shared_leases { "on" } else { "off" };
-            writeln!(f, "router.shared_leases is turned {state}")?;
-        }
-        match (self.from.on_data_loss(), self.to.on_data_loss()) {
-            (OnDataLoss::Wait, OnDataLoss::Continue) => writeln!(
-                f,
-                "router.on_data_loss becomes \"continue\": after a data loss a key can have two holders"
-            )?,
-            (OnDataLoss::Continue, OnDataLoss::Wait) => writeln!(
-                f,
-                "router.on_data_loss becomes \"wait\": on a server that has evicted keys, all leases end and locking pauses once"
-            )?,
-            _ => {}
-        }
-        if self.from.format != self.to.format {
-            writeln!(f, "the ring's format changes: every key may move")?;
-        }
+        self.write_settings(f)?;
         writeln!(
             f,
             "must answer  {} of {} current nodes, and every joining node; {} of the {} nodes after the change",

@@ -43,10 +43,10 @@ impl Rebalancer {
         &self,
         above: Fence,
         limit: RaiseLimit,
-        progress: impl FnMut(&Progress),
+        mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
         let started_at = clock::now();
-        let mut view_nodes = self.refreshed().await?;
+        let mut view_nodes = self.refreshed_after_failover(&mut progress).await?;
         let from = view_nodes.view.id();
         while let Some(raised) = raised_view(&view_nodes, above, limit)? {
             if let Err(error) = self.decide_raise(&view_nodes, &raised).await? {
@@ -60,7 +60,7 @@ impl Rebalancer {
                 }
                 clock::sleep_until(clock::now() + RETRY_DELAY).await;
             }
-            view_nodes = self.refreshed().await?;
+            view_nodes = self.refreshed_after_failover(&mut progress).await?;
         }
         // A member that serves an older view may still grant lower fences.
         let members = view_nodes.view.members().map(|node| node.name.clone());
@@ -119,6 +119,6 @@ fn raised_view(
     let clocks = handles.filter_map(|handle| handle.node.wall_clock());
     let now = clocks.fold(clock::wall(), Duration::min);
     let epoch = target_epoch(view.id().epoch, above, limit, now)?;
-    let raised = epoch.map(|epoch| View::stable(epoch, view.topology().clone(), &view.nonces()));
+    let raised = epoch.map(|epoch| view.repeated_in(epoch));
     Ok(raised.transpose()?)
 }

@@ -169,6 +169,14 @@ impl RouterBuilder {
         self
     }
 
+    /// Lets the keys of a dead node move to its ring successors, in a new cluster of three or more nodes.
+    /// An existing cluster keeps its stored setting: see the guide's section on [automatic
+    /// failover](crate::guide::operations#automatic-failover).
+    pub fn failover(mut self) -> Self {
+        self.config.router.failover = true;
+        self
+    }
+
     /// Sets how long a node with pending requests may go without replying. The default is 5% of the
     /// TTL, clamped to between 50 ms and 1 s.
     pub fn node_timeout(mut self, node_timeout: Duration) -> Self {

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use tracing::{Instrument, Level, Span, enabled, field};
 
-#[cfg(feature = "redis")]
 use crate::config::url_settings::resembles_setting;
 use crate::error::{Error, Loss, NodeCause, whole_millis};
 use crate::proto::lease::{Fence, Key};
+#[cfg(feature = "redis")]
+use crate::proto::membership::view::View;
 #[cfg(feature = "redis")]
 use crate::proto::node::message::NodeError;
 use crate::proto::node::message::ViewId;
@@ -263,6 +264,29 @@ pub(crate) fn unreadable(node: &str, error: &dyn fmt::Display) {
 /// The router uses a new view.
 pub(crate) fn moved(from: ViewId, to: ViewId, is_joint: bool) {
     emit!(INFO, VIEW, event = "moved", %from, %to, joint = is_joint, "the cluster has a new view");
+}
+
+/// Logs each member whose automatic failover has advanced between two views.
+pub(crate) fn failover(before: &View, after: &View) {
+    for name in after.members().map(|it| &*it.name) {
+        let state = |view: &View| (view.out().contains(name), view.is_moving(name));
+        let (node, view) = (Plain(name), after.id());
+        match (state(before), state(after)) {
+            (old, new) if old == new => {}
+            (_, (false, true)) => {
+                emit!(WARN, NODE, event = "failover_started", %node, %view, "a router cannot reach the node: its keys move to other nodes unless it answers");
+            }
+            (_, (true, false)) => {
+                emit!(WARN, NODE, event = "failed_over", %node, %view, "the node is out: other nodes have its keys until it has recovered");
+            }
+            (_, (true, true)) => {
+                emit!(INFO, NODE, event = "failback_started", %node, %view, "the node has recovered: its keys are moving back");
+            }
+            (_, (false, false)) => {
+                emit!(INFO, NODE, event = "failover_ended", %node, %view, "the node has its keys");
+            }
+        }
+    }
 }
 
 /// A bootstrap waits for what `progress` says.

@@ -85,6 +85,8 @@ metrics! {
     NODE_STATE = Gauge "ringlock_node_state"
         [NODE, ("state", &["serving", "behind", "quarantined", "absent", "silent"])]
         "1 for the state that the router last saw the node in, 0 for the others";
+    NODE_FAILED_OVER = Gauge "ringlock_node_failed_over" [NODE]
+        "1 while an automatic failover has given the node's keys to other nodes";
     NODE_REQUESTS = Counter "ringlock_node_requests_total"
         [NODE, ("request", &["acquire", "extend", "release"])]
         "lock requests submitted to the node";

@@ -107,6 +107,7 @@ pub(crate) struct NodeMeter {
 #[derive(Debug)]
 struct NodeParts {
     states: [GaugeHandle; 5],
+    failed_over: GaugeHandle,
     requests: [CounterHandle; 3],
     errors: [CounterHandle; 12],
     round_trip: HistogramHandle,
@@ -118,6 +119,7 @@ impl NodeMeter {
         let parts = || {
             Arc::new(NodeParts {
                 states: each(&metric_names::NODE_STATE, Some(node), GaugeHandle::new),
+                failed_over: GaugeHandle::new(&metric_names::NODE_FAILED_OVER, &[("node", node)]),
                 requests: each(&metric_names::NODE_REQUESTS, Some(node), CounterHandle::new),
                 errors: each(&metric_names::NODE_ERRORS, Some(node), CounterHandle::new),
                 round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[("node", node)]),
@@ -180,6 +182,13 @@ impl NodeMeter {
     /// Clears the state gauge of a node that is no longer a member.
     pub(crate) fn left(&self) {
         self.set_state(None);
+        self.set_out(false);
+    }
+
+    pub(crate) fn set_out(&self, is_out: bool) {
+        if let Some(parts) = self.parts() {
+            parts.failed_over.set(u32::from(is_out));
+        }
     }
 
     fn set_state(&self, state: Option<usize>) {

@@ -1,6 +1,7 @@
 //! Servers that lose data, refuse requests or return with an old state, and the commands that help.
 
 mod application_data;
+mod dead_shards;
 mod failed_bootstraps;
 mod failover;
 mod force;

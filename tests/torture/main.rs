@@ -31,6 +31,7 @@ mod sentinel;
 mod server;
 mod service;
 mod settings;
+mod shards;
 mod supervisor;
 mod testbed;
 mod worker;
@@ -43,6 +44,7 @@ fn one_run() {
     let settings = settings::Settings::read();
     match settings.preset {
         settings::Preset::Service => service::run(&settings),
+        settings::Preset::Shards => shards::run(&settings),
         _ => supervisor::run(&settings),
     }
 }

@@ -8,7 +8,7 @@ mod application;
 mod bursts;
 mod ledger;
 mod leftovers;
-mod locks;
+pub(crate) mod locks;
 mod strain;
 
 use std::sync::Arc;

@@ -86,9 +86,11 @@ pub(crate) enum Preset {
     Blackout,
     /// Imperfect applications on a healthy cluster; see [`crate::service`].
     Service,
+    /// Automatic failover; see [`crate::shards`].
+    Shards,
 }
 
-const PRESETS: [(&str, Preset); 16] = [
+const PRESETS: [(&str, Preset); 17] = [
     ("ci", Preset::Ci),
     ("kills", Preset::Kills),
     ("network", Preset::Network),
@@ -105,6 +107,7 @@ const PRESETS: [(&str, Preset); 16] = [
     ("partial", Preset::Partial),
     ("blackout", Preset::Blackout),
     ("service", Preset::Service),
+    ("shards", Preset::Shards),
 ];
 
 impl Preset {

@@ -14,7 +14,7 @@ use ringlock_proto::node::message::ViewId;
 use ringlock_ring::{Format, NodeIndex};
 
 use crate::engine::faults;
-use crate::engine::scenario::{Change, Scenario, Source, span};
+use crate::engine::scenario::{Aim, Change, Scenario, Source, span};
 
 /// Node names, chosen for their ring positions: in every topology, the first node owns the key and
 /// its successors follow in this order.
@@ -144,6 +144,8 @@ pub(crate) fn given(scenario: &Scenario) -> Vec<Arc<View>> {
         Some(prefix) => plan.topology().with_key_prefix(prefix),
         None => plan.topology(),
     };
+    let mut aims = scenario.coordinators.iter().copied().flatten();
+    let topology = topology.with_failover(aims.any(|it| matches!(it, Aim::Out(_))));
     let mut views = vec![View::stable(1, topology, &nonces).unwrap()];
     let cut = |plan: Plan| Plan {
         nodes: (1, plan.nodes.1),

@@ -112,7 +112,7 @@ fn transition(
     view: &Arc<View>,
 ) -> Transition {
     let goal = match model.scenario.coordinators[who][aim] {
-        Aim::Keep => Goal::Keep,
+        Aim::Keep | Aim::Out(_) => Goal::Keep,
         Aim::KeepRetired => return Transition::new(Goal::Keep, Arc::new(view_of_retired_node())),
         Aim::Abort | Aim::Outdate => Goal::Abort,
         Aim::Reach(from, to) => Goal::Reach {
@@ -201,6 +201,11 @@ impl Explored {
                 coordinator.transition.on_refusal(name(node));
             }
             planned_restarts::watch(&self.scenario, &mut coordinator.transition, name(node), now);
+        }
+        if let Aim::Out(nodes) = self.scenario.coordinators[who][coordinator.reached] {
+            coordinator
+                .transition
+                .set_wanted_out(Some(nodes.iter().map(|&it| name(it).into()).collect()));
         }
         if self.scenario.has_short_lives {
             self.ask_waited(world, &mut coordinator.transition);

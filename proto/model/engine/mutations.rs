@@ -181,6 +181,9 @@ pub(crate) fn proposal(scenario: &Scenario, view: View) -> View {
             nonces.retain(|name, _| next.nodes.iter().any(|node| node.name == *name));
             View::stable(view.id().epoch, next.clone(), &nonces).unwrap()
         }
+        None if scenario.is(Mutant::OutForgotten) && view.plans_since() == view.id().epoch => {
+            View::stable(view.id().epoch, view.topology().clone(), &view.nonces()).unwrap()
+        }
         None if scenario.raises => {
             let epoch = view.id().epoch + BOOTSTRAP_EPOCH_GAP;
             View::stable(epoch, view.topology().clone(), &view.nonces()).unwrap()

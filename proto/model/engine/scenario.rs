@@ -111,6 +111,8 @@ pub(crate) enum Aim {
     Abort,
     /// Roll back a transition, or invalidate its plan before it starts.
     Outdate,
+    /// Have exactly these nodes out, by automatic changes.
+    Out(&'static [usize]),
 }
 
 /// Where a starter's knowledge of the cluster comes from.
@@ -392,6 +394,8 @@ pub(crate) enum Mutant {
     ShortJointPhaseWait,
     /// The joint phase does not wait for clients that rely on the previous view.
     NoViewLeaseWait,
+    /// A new epoch returns the nodes that are out, without a joint phase.
+    OutForgotten,
     /// The joint phase waits only for the shorter `max_ttl` of the two topologies.
     ShorterTtlWaited,
     /// A joint view grants the longer `max_ttl` of the two topologies.

@@ -301,10 +301,11 @@ impl Explored {
     pub(crate) fn is_last(&self, view: &View) -> bool {
         let aims = self.scenario.coordinators.iter().copied().flatten();
         let mut goals = aims.filter_map(|aim| match aim {
-            Aim::Reach(_, to) => Some(to.topology()),
+            Aim::Reach(_, to) => Some(to.topology() == *view.topology()),
+            Aim::Out(nodes) => Some(view.id().epoch > 1 && view.out().len() == nodes.len()),
             Aim::Keep | Aim::KeepRetired | Aim::Abort | Aim::Outdate => None,
         });
-        view.next().is_none() && goals.next_back().as_ref() == Some(view.topology())
+        view.next().is_none() && goals.next_back() == Some(true)
     }
 
     /// The possible fates of a request that its client no longer needs.

@@ -2,6 +2,7 @@
 
 mod abort;
 pub mod change_order;
+pub mod failover;
 mod observation;
 mod obstacle;
 pub mod paxos;

@@ -115,6 +115,11 @@ pub(crate) async fn run(
                 output.note(DURABLE_ADVICE);
             }
         }
+        Err(RebalanceError::NothingUnderWay { view }) if router.view().is_automatic_change() => {
+            output.report(&ChangeReport::unchanged(view), |_| {
+                "no planned change is in progress: the automatic failover continues".into()
+            })?;
+        }
         Err(RebalanceError::NothingUnderWay { view }) => {
             output.report(&ChangeReport::unchanged(view), |reported| {
                 format!(
@@ -145,7 +150,7 @@ fn implied_by_urls(config: &Config, before: &View, after: &Topology) -> Result<T
     let has =
         |topology: &Topology, node: &Node| topology.nodes.iter().any(|it| it.name == node.name);
     // The URLs may list the new nodes of a change that was rolled back.
-    let (planned, before) = (before.next().unwrap_or(after), before.topology());
+    let (planned, before) = (before.planned_next().unwrap_or(after), before.topology());
     let mut implied = before.clone();
     implied
         .nodes
@@ -160,7 +165,8 @@ fn implied_by_urls(config: &Config, before: &View, after: &Topology) -> Result<T
 
 /// Returns true if a change was completed or rolled back between the views `before` and `view`.
 fn has_ended(before: &View, view: &View) -> bool {
-    view.next().is_none() && (before.next().is_some() || before.topology() != view.topology())
+    view.planned_next().is_none()
+        && (before.planned_next().is_some() || before.topology() != view.topology())
 }
 
 impl ChangeReport {
@@ -230,7 +236,7 @@ fn interrupted(exit: Exit, how: &str) -> Failure {
 
 /// Returns advice on how to continue from `view`, for a command that began in `before`.
 fn recovery_advice(before: &View, view: &View) -> &'static str {
-    match view.next() {
+    match view.planned_next() {
         Some(_) => "`ringlock resume` finishes the change, `ringlock abort` rolls it back",
         None if has_ended(before, view) => ENDED_ADVICE,
         None => {
@@ -240,7 +246,7 @@ fn recovery_advice(before: &View, view: &View) -> &'static str {
 }
 
 fn blocked_advice(nodes: &[(String, Obstacle)], router: &Router) -> &'static str {
-    if router.view().next().is_some() {
+    if router.view().planned_next().is_some() {
         "bring these nodes back, then `ringlock resume`; or `ringlock abort`, then make a plan without them"
     } else if nodes
         .iter()

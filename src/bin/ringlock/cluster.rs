@@ -27,7 +27,7 @@ use serde::Serialize;
 pub(crate) use self::advice::Advice;
 pub(crate) use self::conflict::{SPLIT_ADVICE, is_split};
 pub(crate) use self::decision::newest;
-pub(crate) use self::state::{State, shutdown_advice};
+pub(crate) use self::state::{State, failover_note, shutdown_advice};
 use crate::output::{Exit, Failure};
 
 /// The reason why in-memory nodes cannot be inspected.

@@ -354,6 +354,7 @@ fn with_settings(mut config: Config, topology: &Topology) -> Config {
     (router.max_ttl, router.view_lease) = (topology.max_ttl(), topology.view_lease());
     router.ttl = router.ttl.min(router.max_ttl);
     router.shared_leases = topology.shared_leases;
+    router.failover = topology.failover();
     if topology.on_data_loss() == OnDataLoss::Continue {
         router.on_data_loss = OnDataLoss::Continue;
     }

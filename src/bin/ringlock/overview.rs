@@ -208,7 +208,7 @@ impl<'a> Observer<'a> {
 /// Returns the nodes, without the fields that need further queries.
 fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
     let view = snapshot.view.as_ref();
-    let shares = view.map(|view| view.ring().shares());
+    let shares = view.map(|view| view.shares());
     let share = |name: &str| {
         // A joining node owns no keys yet.
         let share = shares.as_ref()?.get(view?.index_of(name)?.get())?;

@@ -108,6 +108,7 @@ pub(crate) fn describe_phase(phase: &Phase) -> String {
         Phase::Joint => "using both replica sets until old leases expire".into(),
         Phase::Settling => "distributing the next view".into(),
         Phase::Renewing => RENEWING.into(),
+        Phase::Failover => "waiting for an automatic failover to move keys".into(),
         phase => phase.to_string(),
     }
 }

@@ -2,7 +2,8 @@
 //! *view*, the cluster's membership document, versioned by its epoch.
 //!
 //! The task follows the cluster to newer views, sends the view to lagging nodes, readmits nodes
-//! that lost their data, and starts a new epoch before the fence counters run out. There is no
+//! that lost their data, fails dead nodes over, and starts a new epoch before the fence counters run
+//! out. There is no
 //! leader: every router does this work, and a Paxos vote among the nodes resolves conflicting
 //! proposals. Labels such as M2 refer to the rules in `docs/PROTOCOL.md`.
 //!
@@ -25,7 +26,7 @@
 //! | the cluster was recreated, but not at a higher epoch | propose a higher epoch | V5 |
 //! | a joining node denies this router's user | roll back the change | P5 |
 //! | half or more lost their data, and all members respond | bootstrap, if allowed; if that fails, as below | B8, T6, T11 |
-//! | any other | execute the next step of the [`Transition`] | M1, M2, V3, B16 |
+//! | any other | execute the next step of the [`Transition`] | M1, M2, V3, B16, K1 |
 //!
 //! In the last row, a member that lost its data goes through these steps:
 //!
@@ -44,7 +45,7 @@
 //!   switches views too.
 //! - The task sends a view to the nodes only after a vote or a bootstrap has produced it (N12).
 //! - The task never starts or completes a topology change on its own. It can only roll one back, or
-//!   finish another proposer's vote (V2).
+//!   finish another proposer's vote (V2). A failover changes only which members are out.
 //! - At most one check and one bootstrap run at a time.
 //! - A newer view is published before the callers that wait for the check are woken.
 //! - No strong reference to [`Membership`] is held across an `await`, so dropping the router aborts
@@ -65,6 +66,7 @@ use crate::clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::config::timeouts::MIN_STEP_TIMEOUT;
+use crate::proto::membership::failover::Detector;
 
 use crate::cluster::background::refresh::RefreshSignal;
 use crate::cluster::control::proposer::Vote;
@@ -76,7 +78,7 @@ use crate::cluster::background::timing::{
     MAX_BACKOFF_EXPONENT, MAX_URGENT_PROPOSAL_DELAY, MIN_POLL_INTERVAL, ProposalTimer,
     any_reconnects, idle_interval, proposal_jitter,
 };
-use crate::cluster::background::{address_check, locked_out, observations};
+use crate::cluster::background::{address_check, failover, locked_out, observations};
 use crate::cluster::control::{driver, proposer};
 use crate::cluster::recovery::surveyor::Surveyor;
 use crate::error::{Cause, Error, KeptOut};
@@ -110,12 +112,18 @@ struct Reconciler {
     announced: Vec<String>,
     /// Whether this router has ever had to wait for a readmission.
     has_waited: bool,
+    detector: Detector,
+    /// When the rules for automatic failover need the next poll.
+    failover_poll: Option<Instant>,
 }
 
 /// Spawns the reconciler. The task is aborted when `membership` is dropped.
 pub(crate) fn start(membership: &Arc<Membership>, executor: &Executor) {
     let reconciler = Reconciler::new(membership);
     let refresh = Arc::clone(&reconciler.refresh);
+    if failover::is_due_at_connect(&membership.current()) {
+        refresh.wake();
+    }
     let addresses = address_check::run(Arc::downgrade(membership));
     let (run, abort) = abortable(join(reconciler.run(), addresses));
     membership.set_reconciler(abort);
@@ -146,6 +154,8 @@ impl Reconciler {
             bootstrap: RestartTask::default(),
             announced: Vec::new(),
             has_waited: false,
+            detector: Detector::new(Arc::clone(&membership.current().view)),
+            failover_poll: None,
         }
     }
 
@@ -251,6 +261,7 @@ impl Reconciler {
         let due = view_nodes.confirmations.all_seen_at() + interval;
         let is_healthy = self.refresh.exhausted_epoch() != view_nodes.view.id().epoch
             && clock::now() < due
+            && !failover::is_active(&view_nodes.view)
             && view_nodes.returning.lock().is_empty();
         if is_healthy {
             let handles = view_nodes.handles().iter();
@@ -304,12 +315,16 @@ impl Reconciler {
     ) -> Result<NextStep, Error> {
         let deadline = clock::now() + READMISSION_TIMEOUT;
         loop {
-            let next_step = self.poll(view_nodes, transition).await?;
+            let mut next_step = self.poll(view_nodes, transition).await?;
+            let failover_poll = self.failover_poll.take();
             let has_news = next_step.made_progress || next_step.newer.is_some();
             let due = next_step.due.filter(|due| *due < deadline);
             match due.filter(|_| !has_news && !waits_after_loss(&view_nodes.view)) {
                 Some(due) => clock::sleep_until(due).await,
-                None => return Ok(next_step),
+                None => {
+                    next_step.due = next_step.due.into_iter().chain(failover_poll).min();
+                    return Ok(next_step);
+                }
             }
         }
     }
@@ -346,6 +361,8 @@ impl Reconciler {
         };
         let snapshot = surveyor.snapshot(Group::Members);
         observations::record(view_nodes, transition, snapshot).await;
+        self.failover_poll =
+            failover::apply_rules(&mut self.detector, view_nodes, snapshot, transition).await;
         // P5: this router's leases cannot move to a joining node that denies its user, and would be
         // lost if the change completed.
         if let Some(view) = locked_out::roll_back(view_nodes).await? {
@@ -406,7 +423,7 @@ impl Reconciler {
         let has_more = is_exclusion(&view);
         Ok(NextStep {
             has_more,
-            due: has_more.then(clock::now),
+            due: (has_more || view.topology().failover()).then(clock::now),
             newer: Some((view, handles)),
             ..NextStep::default()
         })
@@ -551,15 +568,14 @@ impl Reconciler {
                 known,
             });
         }
-        let (epoch, topology) = (known.epoch + BOOTSTRAP_EPOCH_GAP, other.topology().clone());
-        let raised = View::stable(epoch, topology, &other.nonces())?;
+        let raised = other.repeated_in(known.epoch + BOOTSTRAP_EPOCH_GAP)?;
         // V1: the nodes vote under the view that they serve. The router never locks under `other`.
         let other = ViewNodes::new(Arc::new(other), members, Arc::clone(&self.refresh));
         self.propose(&other, raised).await
     }
 
-    /// Runs a vote on a view with an unchanged topology, which excludes or readmits nodes, or only
-    /// raises the epoch.
+    /// Runs a vote on a view with an unchanged topology, which excludes, readmits or fails over
+    /// nodes, or only raises the epoch.
     async fn propose(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
         let before = &view_nodes.view;
         match proposer::decide(before, view_nodes.handles(), &view).await? {

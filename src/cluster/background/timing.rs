@@ -60,6 +60,9 @@ pub(crate) fn proposal_jitter(view: &View, next: &View) -> Duration {
     };
     if !waits_after_loss(view) || is_exclusion(next) || (0..view.len()).any(is_sealed) {
         MAX_URGENT_PROPOSAL_DELAY
+    } else if view.is_automatic_change() != next.is_automatic_change() {
+        // Two such delays add to the pause of a dead node's keys.
+        (view.view_lease() / 40).min(MAX_PROPOSAL_DELAY)
     } else {
         MAX_PROPOSAL_DELAY
     }

@@ -131,7 +131,9 @@ pub(crate) fn log(view: &View, next: &Action) {
 
 /// Logs a vote that has kept the topology of `before`.
 pub(crate) fn log_decided(before: &View, view: &View) {
-    if view.nonces() == before.nonces() {
+    if view.is_automatic_change() != before.is_automatic_change() {
+        // Every router logs a failover when it switches views.
+    } else if view.nonces() == before.nonces() {
         events::epoch_renewed(view.id());
     } else if is_exclusion(view) {
         events::excluded(view.id());

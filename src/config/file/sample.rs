@@ -57,6 +57,7 @@ fn sample() -> Config {
         router: RouterConfig::default()
             .node_timeout(Duration::from_millis(500))
             .on_data_loss(OnDataLoss::Continue)
+            .failover(true)
             .label("web-1"),
         ring: RingConfig::default(),
         nodes: vec![

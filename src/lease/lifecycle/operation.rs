@@ -170,6 +170,14 @@ impl Operation {
             return self.feed(now, Event::Answered { from, step, answer });
         }
         let (at, ttl) = (&self.at, self.lease.ttl);
+        if matches!(request, Request::Acquire { .. } | Request::AcquireAny(_))
+            && at.skips(node, &self.lease.key)
+        {
+            let unsent =
+                NodeError::new(NodeErrorKind::Unreachable, "it has stopped answering").unsent();
+            let (from, answer) = (node, Err(unsent));
+            return self.feed(now, Event::Answered { from, step, answer });
+        }
         let deadline = at.deadline(ttl, now, self.limit);
         let reply_timeout = at.reply_timeout(ttl, now, self.limit);
         let sink = Arc::clone(self) as Arc<dyn Sink>;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ringlock::{Error, Guard, GuardSet, Loss, PermitGuard, Router};
+use ringlock::{Error, Fence, Guard, GuardSet, Loss, PermitGuard, Router};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Exclusive,
     Shared,
     Permit,
@@ -19,7 +19,7 @@ pub(super) enum Kind {
 }
 
 /// A lock that is renewed until it is dropped.
-pub(super) enum Held {
+pub(crate) enum Held {
     Key(Guard),
     Permit(PermitGuard),
     Set(GuardSet),
@@ -27,7 +27,7 @@ pub(super) enum Held {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Exclusive,
         Self::Shared,
         Self::Permit,
@@ -38,7 +38,7 @@ impl Kind {
         Self::TwoPermits,
     ];
 
-    pub(super) async fn lock(
+    pub(crate) async fn lock(
         self,
         router: &Router,
         key: &str,
@@ -76,7 +76,16 @@ impl Kind {
 }
 
 impl Held {
-    pub(super) fn loss(&self) -> Option<Loss> {
+    pub(crate) fn fence(&self) -> Fence {
+        match self {
+            Self::Key(guard) => guard.fence(),
+            Self::Permit(permit) => permit.fence(),
+            Self::Set(guards) => guards.fences().next().unwrap().1,
+            Self::Term(term) => term.fence(),
+        }
+    }
+
+    pub(crate) fn loss(&self) -> Option<Loss> {
         match self {
             Self::Key(guard) => guard.loss(),
             Self::Permit(permit) => permit.loss(),

@@ -29,8 +29,12 @@ impl TransitionStop {
         if known.topology() != from || newer.topology() != from || from == to {
             return None;
         }
+        // K10: only automatic changes and readmissions lie between the views.
+        if newer.plans_since() <= known.id().epoch {
+            return None;
+        }
         let taken_back = Some(Self::RolledBack(newer.id()));
-        match (known.next(), newer.next()) {
+        match (known.planned_next(), newer.planned_next()) {
             (Some(next), None) if next == to => taken_back,
             (Some(next), Some(other)) if next == to && other == to => {
                 taken_back.filter(|_| newer.since() != known.since())

@@ -201,7 +201,8 @@ fn with_compatible_labels(mut file: Topology, from: &Topology, to: &Topology) ->
             }
         }
         let connects = |served| Shortfall::between(served, &candidate).is_none();
-        if connects(from) && connects(to) && Layout::new(candidate.clone()).is_ok() {
+        if connects(from) && connects(to) && Layout::new(candidate.clone(), BTreeSet::new()).is_ok()
+        {
             return candidate;
         }
     }

@@ -47,7 +47,7 @@ use crate::membership::change::observation::NodeObservation;
 pub use crate::membership::change::obstacle::Obstacle;
 pub use crate::membership::change::requests::{adopt, adopt_under, quarantine, seal};
 use crate::membership::configuration::topology::{Topology, TopologyError};
-use crate::membership::configuration::view::{Nonces, View};
+use crate::membership::configuration::view::{Names, Nonces, View};
 use crate::membership::recovery::foreign_views::ForeignViews;
 use crate::node::message::{NodeState, NodeStatus, Nonce, Request, ViewId};
 use crate::quorum::majority;
@@ -133,6 +133,8 @@ pub struct Transition {
     epoch_to_advance: Option<u32>,
     /// The views with other cluster names that were found with the latest observations (T11).
     foreign_views: ForeignViews,
+    /// The members that should be out, if that was decided under the current view.
+    wanted_out: Option<Names>,
 }
 
 impl Transition {
@@ -151,6 +153,7 @@ impl Transition {
             stopped: None,
             epoch_to_advance: None,
             foreign_views: ForeignViews::default(),
+            wanted_out: None,
         }
     }
 
@@ -193,6 +196,12 @@ impl Transition {
         self.epoch_to_advance = Some(epoch);
     }
 
+    /// Makes [`Goal::Keep`] take exactly these members out, until the view changes. That starts,
+    /// completes or rolls back an automatic change (K1).
+    pub fn set_wanted_out(&mut self, out: Option<Names>) {
+        self.wanted_out = out;
+    }
+
     /// Returns the view that rolled back this coordinator's change, if any. The coordinator does
     /// not restart the change.
     pub fn rolled_back_by(&self) -> Option<ViewId> {
@@ -230,7 +239,7 @@ impl Transition {
         if !is_same_joint_phase {
             (self.majority_reached_at, self.cut_off_at) = (None, None);
         }
-        self.view = view;
+        (self.view, self.wanted_out) = (view, None);
     }
 
     /// Records a node's STATUS reply, received at `now`. `None` means that the node did not reply.
@@ -317,20 +326,19 @@ impl Transition {
         if !ready.is_empty() {
             return self.with_nonces(ready).map(propose);
         }
-        let is_in_progress = self.view.next().is_some();
+        let is_in_progress = self.view.planned_next().is_some();
         let is_repeated = self.epoch_to_advance == Some(self.view.id().epoch);
+        let repeat = || self.view.repeated_in(self.view.id().epoch + 1).map(propose);
         let step = match &self.goal {
-            Goal::Keep if is_repeated && !is_in_progress => {
-                self.stable(self.view.topology()).map(propose)
-            }
-            Goal::Keep => Ok(Action::Done),
-            Goal::Abort if is_in_progress || is_repeated => {
-                self.stable(self.view.topology()).map(propose)
-            }
+            Goal::Keep if is_repeated && self.view.next().is_none() => repeat(),
+            Goal::Keep if is_in_progress => Ok(Action::Done),
+            Goal::Keep => self.automatic_step(now),
+            Goal::Abort if is_in_progress || is_repeated => repeat(),
             Goal::Abort => Ok(self.check_adoption()),
-            Goal::Reach { to, .. } => match self.view.next() {
-                Some(next) if next == to => self.end_joint_phase(now, to),
+            Goal::Reach { to, .. } => match self.view.planned_next() {
+                Some(next) if next == to => self.end_joint_phase(now),
                 _ if self.view.topology() == to => Ok(self.check_adoption()),
+                _ if self.view.is_automatic_change() => self.end_joint_phase(now),
                 _ if changes.keys().any(|name| self.recipients.contains(name)) => {
                     Ok(Action::Blocked(self.members_not_serving()))
                 }
@@ -356,6 +364,19 @@ impl Transition {
         })
     }
 
+    /// Returns the step toward the [wanted](Self::set_wanted_out) set of members that are out.
+    fn automatic_step(&self, now: Instant) -> Result<Action, TopologyError> {
+        let view = &self.view;
+        match (&self.wanted_out, view.next()) {
+            (Some(out), None) if out != view.out() => view
+                .with_change(view.topology(), out.clone(), &view.nonces())
+                .map(propose),
+            (Some(out), Some(_)) if out == view.target_out() => self.end_joint_phase(now),
+            (Some(_), Some(_)) => view.vetoed().map(propose),
+            _ => Ok(Action::Done),
+        }
+    }
+
     /// Returns true if the current view is consistent with the goal, and the change was not
     /// stopped.
     fn is_on_track(&self) -> bool {
@@ -365,7 +386,7 @@ impl Transition {
         if self.stopped.is_some() {
             return false;
         }
-        let (current, next) = (self.view.topology(), self.view.next());
+        let (current, next) = (self.view.topology(), self.view.planned_next());
         current == to || next == Some(to) || (current == from && next.is_none())
     }
 
@@ -419,17 +440,7 @@ impl Transition {
     fn with_nonces(&self, ready: Nonces) -> Result<View, TopologyError> {
         let mut nonces = self.view.nonces();
         nonces.extend(ready);
-        let (epoch, current) = (self.view.id().epoch + 1, self.view.topology().clone());
-        match self.view.next() {
-            Some(next) => View::joint(epoch, current, next.clone(), self.view.since(), &nonces),
-            None => View::stable(epoch, current, &nonces),
-        }
-    }
-
-    fn stable(&self, topology: &Topology) -> Result<View, TopologyError> {
-        let mut nonces = self.view.nonces();
-        nonces.retain(|name, _| topology.nodes.iter().any(|node| node.name == *name));
-        View::stable(self.view.id().epoch + 1, topology.clone(), &nonces)
+        self.view.with_nonces(&nonces)
     }
 
     /// Proposes the joint view once every joining node is quarantined (P2).
@@ -456,17 +467,42 @@ impl Transition {
                 _ => obstacles.push((name, Obstacle::Silent)),
             }
         }
+        // K10: members stay out if `to` allows that. Otherwise they must be able to take their keys back.
+        let mut out = self.view.out().clone();
+        out.retain(|name| to.has_node(name));
+        if out.len() > to.max_out() {
+            obstacles.extend(
+                self.members_not_serving()
+                    .into_iter()
+                    .filter(|(name, _)| out.contains(name)),
+            );
+            out.clear();
+        }
         if !obstacles.is_empty() {
             return Ok(Action::Blocked(obstacles));
         }
-        let epoch = self.view.id().epoch + 1;
-        let from = self.view.topology().clone();
-        View::joint(epoch, from, to.clone(), epoch, &nonces).map(propose)
+        self.view.with_change(to, out, &nonces).map(propose)
     }
 
-    /// Proposes the stable view of `to`, which ends the joint phase, once all earlier leases have
-    /// expired or moved and every joining node serves the joint view.
-    fn end_joint_phase(&self, now: Instant, to: &Topology) -> Result<Action, TopologyError> {
+    /// Returns when the leases from before the joint phase have expired, once that wait has begun.
+    pub fn joint_phase_end(&self) -> Option<Instant> {
+        self.view.next()?;
+        let (ttl, lease) = (self.view.longest_ttl(), self.view.longest_view_lease());
+        // P3: a client may reach old replicas that this coordinator cannot. The client can use the
+        // old view for another `view_lease` (G6), and its last lease lasts up to `max_ttl`. Ending
+        // the joint phase sooner would let the new replicas grant that key again.
+        let end = self.majority_reached_at? + with_drift_margin(ttl + lease);
+        // P4: once the remaining old replicas have no quorum for any key, nothing more is granted
+        // under the old view, so `max_ttl` is enough.
+        Some(
+            self.cut_off_at
+                .map_or(end, |at| end.min(at + with_drift_margin(ttl))),
+        )
+    }
+
+    /// Proposes the stable view that ends the joint phase, once all earlier leases have expired or
+    /// moved and every joining node serves the joint view.
+    fn end_joint_phase(&self, now: Instant) -> Result<Action, TopologyError> {
         debug_assert!(
             self.view.next().is_some(),
             "only a joint view has a joint phase"
@@ -486,17 +522,10 @@ impl Transition {
         if !obstacles.is_empty() {
             return Ok(Action::Blocked(obstacles));
         }
-        let ttl = self.view.longest_ttl();
-        let lease = self.view.longest_view_lease();
-        let after =
-            |at: Option<Instant>, span| at.map_or(Instant::MAX, |at| at + with_drift_margin(span));
-        // P3: a client may reach old replicas that this coordinator cannot. The client can use the
-        // old view for another `view_lease` (G6), and its last lease lasts up to `max_ttl`. Ending
-        // the joint phase sooner would let the new replicas grant that key again.
-        //
-        // P4: once the remaining old replicas have no quorum for any key, nothing more is granted
-        // under the old view, so `max_ttl` is enough.
-        let until = after(self.majority_reached_at, ttl + lease).min(after(self.cut_off_at, ttl));
+        let (until, to) = (
+            self.joint_phase_end().unwrap_or(Instant::MAX),
+            self.view.target(),
+        );
         if now < until {
             let reason = WaitReason::Leases;
             return Ok(Action::Wait { until, reason });
@@ -509,7 +538,7 @@ impl Transition {
         if unable.len() > to.nodes.len() - majority(to.nodes.len()) {
             return Ok(Action::Blocked(unable));
         }
-        self.stable(to).map(propose)
+        self.view.completed().map(propose)
     }
 
     /// Returns the members that do not serve the view, each with the reason.

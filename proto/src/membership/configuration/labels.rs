@@ -26,7 +26,8 @@ impl Topology {
     /// Returns the first [`TopologyError`] found.
     pub fn check_new(&self) -> Result<(), TopologyError> {
         self.check_labels(None)?;
-        Layout::new(self.clone()).map(drop)
+        self.check_failover()?;
+        Layout::new(self.clone(), BTreeSet::new()).map(drop)
     }
 
     /// Rejects names with surrounding whitespace, and names, zones or hosts that look alike. Values

@@ -1,5 +1,7 @@
 //! A cluster's topology: its nodes, and how keys are distributed over them.
 
+mod stored;
+
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
@@ -57,32 +59,28 @@ pub struct PermitLimit {
 
 /// The nodes and settings that all routers of a cluster must agree on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "stored::StoredTopology", into = "stored::StoredTopology")]
 pub struct Topology {
     /// The cluster's name, followed by a slash and the [`key_prefix`](Self::key_prefix). The name
     /// is generated randomly at the first start, and detects servers that another cluster now uses.
-    /// A marker before the name records [`on_data_loss`](Self::on_data_loss).
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    /// Markers before the name record [`on_data_loss`](Self::on_data_loss) and
+    /// [`failover`](Self::failover).
     pub cluster: String,
     /// The members, sorted bytewise by name.
     pub nodes: Vec<Node>,
     /// How nodes and keys are placed on the ring.
-    #[serde(with = "format_word")]
     pub format: Format,
     /// The number of virtual nodes (ring points) per unit of weight.
     pub vnodes: u32,
     /// Replicas of a key: 1 (sharded) or odd (quorum).
     pub replicas: usize,
     /// Replica counts for specific key prefixes, sorted bytewise by prefix.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overrides: Vec<Override>,
     /// Semaphore permit limits, sorted bytewise by prefix. Not serialized if empty; see
     /// [`form`](Self::form).
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub permits: Vec<PermitLimit>,
     /// Whether shared (read) leases are allowed. A router that predates them would treat their keys
     /// as corrupt. Not serialized if false; see [`form`](Self::form).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shared_leases: bool,
     /// The maximum TTL in milliseconds. A membership change waits at least this long.
     pub max_ttl_ms: u64,
@@ -94,6 +92,12 @@ pub struct Topology {
 /// The marker for `on_data_loss = "continue"` at the start of [`Topology::cluster`]. A new field
 /// would break applications that construct or destructure topologies.
 const CONTINUE_MARK: &str = "continue!";
+
+/// The marker for `failover = true`, which follows [`CONTINUE_MARK`]. It is stored as a field.
+const FAILOVER_MARK: &str = "failover!";
+
+/// With fewer nodes, the survivors of a failure are no majority.
+const MIN_FAILOVER_NODES: usize = 3;
 
 /// The maximum length in bytes of a name, address or label in a topology.
 pub const MAX_TEXT: usize = 512;
@@ -186,6 +190,12 @@ pub enum TopologyError {
         /// The rejected value.
         span: Duration,
     },
+    /// Automatic failover cannot work with the other settings.
+    #[error("failover = true needs {needs}: change that, or leave failover off")]
+    Failover {
+        /// What is missing, and why it is needed.
+        needs: &'static str,
+    },
     /// The view document has a format version that this version of ringlock cannot read.
     #[error(
         "view {view} has format version {form}, but this version of ringlock reads format version {known}: upgrade whichever is older, this program or the one that wrote the view"
@@ -216,6 +226,11 @@ impl Topology {
         } else {
             OnDataLoss::Wait
         }
+    }
+
+    /// Returns true if the keys of a dead node move to its ring successors automatically.
+    pub fn failover(&self) -> bool {
+        self.cluster[self.failover_offset()..].starts_with(FAILOVER_MARK)
     }
 
     /// Returns the maximum TTL.
@@ -284,15 +299,63 @@ impl Topology {
     /// Sets what the cluster does after a data loss.
     #[must_use]
     pub fn with_on_data_loss(mut self, setting: OnDataLoss) -> Self {
-        self.cluster.drain(..self.name_offset());
+        self.cluster.drain(..self.failover_offset());
         if setting == OnDataLoss::Continue {
             self.cluster.insert_str(0, CONTINUE_MARK);
         }
         self
     }
 
+    /// Turns automatic failover on or off.
+    #[must_use]
+    pub fn with_failover(mut self, is_on: bool) -> Self {
+        let mark = if is_on { FAILOVER_MARK } else { "" };
+        self.cluster
+            .replace_range(self.failover_offset()..self.name_offset(), mark);
+        self
+    }
+
+    /// Turns automatic failover off if too few nodes are left for it.
+    #[must_use]
+    pub fn without_unusable_failover(self) -> Self {
+        let is_on = self.max_out() > 0;
+        self.with_failover(is_on)
+    }
+
+    /// Checks that automatic failover is off, or can work.
+    ///
+    /// # Errors
+    /// [`TopologyError::Failover`].
+    pub fn check_failover(&self) -> Result<(), TopologyError> {
+        let needs = if !self.failover() {
+            return Ok(());
+        } else if self.nodes.len() < MIN_FAILOVER_NODES {
+            "three or more nodes, so that a majority outlives the dead one"
+        } else if self.key_prefix() == Some("") {
+            "a key_prefix that is not empty, because other lock clients would not follow a key that moves"
+        } else if matches!(self.format, Format::Ketama | Format::Nginx) {
+            "a ring format other than ketama and nginx, because other software would not follow a key that moves"
+        } else {
+            return Ok(());
+        };
+        Err(TopologyError::Failover { needs })
+    }
+
+    /// Returns how many nodes may be out at once: fewer than half (K8).
+    pub fn max_out(&self) -> usize {
+        usize::from(self.failover()) * self.nodes.len().saturating_sub(1) / 2
+    }
+
+    pub(crate) fn has_node(&self, name: &str) -> bool {
+        self.nodes.iter().any(|node| node.name == name)
+    }
+
     /// Returns where the name begins in [`cluster`](Self::cluster).
     pub(crate) fn name_offset(&self) -> usize {
+        self.failover_offset() + usize::from(self.failover()) * FAILOVER_MARK.len()
+    }
+
+    fn failover_offset(&self) -> usize {
         match self.on_data_loss() {
             OnDataLoss::Wait => 0,
             OnDataLoss::Continue => CONTINUE_MARK.len(),
@@ -301,7 +364,9 @@ impl Topology {
 
     /// Returns the oldest document format version that can represent this topology.
     pub fn form(&self) -> u32 {
-        if self.on_data_loss() == OnDataLoss::Continue {
+        if self.failover() {
+            4
+        } else if self.on_data_loss() == OnDataLoss::Continue {
             3
         } else if self.shared_leases || !self.permits.is_empty() {
             2
@@ -344,12 +409,14 @@ impl Topology {
 #[derive(Clone)]
 pub(crate) struct Layout {
     pub(crate) topology: Topology,
+    /// The nodes that have given up their share of the ring.
+    pub(crate) out: BTreeSet<String>,
     pub(crate) ring: Ring,
     sets: BTreeMap<usize, ReplicaSets>,
 }
 
 impl Layout {
-    pub(crate) fn new(topology: Topology) -> Result<Self, TopologyError> {
+    pub(crate) fn new(topology: Topology, out: BTreeSet<String>) -> Result<Self, TopologyError> {
         check_texts(&topology)?;
         check_spans(&topology)?;
         let ring = topology.ring()?;
@@ -361,7 +428,7 @@ impl Layout {
         for replicas in std::iter::once(topology.replicas).chain(overridden) {
             check_replicas(replicas)?;
             if let Entry::Vacant(vacant) = sets.entry(replicas) {
-                vacant.insert(ring.replica_sets(replicas)?);
+                vacant.insert(ring.replica_sets(replicas)?.avoiding(&out));
             }
         }
         let prefixes = topology
@@ -384,6 +451,7 @@ impl Layout {
         }
         Ok(Self {
             topology,
+            out,
             ring,
             sets,
         })
@@ -483,26 +551,6 @@ fn check_replicas(replicas: usize) -> Result<(), TopologyError> {
         _ if replicas > MAX_REPLICAS => Err(TopologyError::TooManyReplicas { replicas }),
         _ if replicas.is_multiple_of(2) => Err(TopologyError::EvenReplicas { replicas }),
         _ => Ok(()),
-    }
-}
-
-/// Serializes the ring format by name.
-mod format_word {
-    use ringlock_ring::Format;
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
-
-    #[expect(
-        clippy::trivially_copy_pass_by_ref,
-        reason = "serde requires this signature"
-    )]
-    pub(crate) fn serialize<S: Serializer>(format: &Format, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(format)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Format, D::Error> {
-        String::deserialize(input)?
-            .parse()
-            .map_err(D::Error::custom)
     }
 }
 

@@ -85,6 +85,7 @@ impl Sides {
                 ("router.max_ttl", format!("{:?}", topology.max_ttl())),
                 ("router.view_lease", format!("{:?}", topology.view_lease())),
                 ("router.shared_leases", topology.shared_leases.to_string()),
+                ("router.failover", topology.failover().to_string()),
                 ("router.on_data_loss", topology.on_data_loss().to_string()),
                 ("ring.format", topology.format.to_string()),
                 ("ring.vnodes", topology.vnodes.to_string()),

@@ -1,9 +1,10 @@
 //! Views: numbered versions of the cluster's configuration, either stable or joint.
 
 mod document;
+mod successor;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -33,8 +34,12 @@ const MAX_JOINT_ARCS: u64 = 1 << 16;
 /// The newest format version of the view document. Newer versions are rejected.
 ///
 /// Each document uses the oldest version that can represent it, so that older routers can read it.
-/// Version 2 adds semaphores and shared leases, and version 3 adds `on_data_loss = "continue"`.
-pub const DOCUMENT_VERSION: u32 = 3;
+/// Version 2 adds semaphores and shared leases, version 3 `on_data_loss = "continue"`, and version 4
+/// automatic failover.
+pub const DOCUMENT_VERSION: u32 = 4;
+
+/// A set of members, by name.
+pub type Names = BTreeSet<String>;
 
 /// The nonce of every member, by name.
 pub type Nonces = BTreeMap<String, Nonce>;
@@ -48,6 +53,7 @@ pub struct View {
     members: Vec<Member>,
     layout: Layout,
     next: Option<Next>,
+    plans_since: u32,
 }
 
 #[derive(Clone)]
@@ -82,7 +88,12 @@ impl View {
         &self.layout.topology
     }
 
-    /// Returns the new topology of a joint view.
+    /// Returns the members whose keys an automatic failover has moved to their ring successors.
+    pub fn out(&self) -> &BTreeSet<String> {
+        &self.layout.out
+    }
+
+    /// Returns the new topology of a joint view. During an automatic failover it equals the old one.
     pub fn next(&self) -> Option<&Topology> {
         self.next.as_ref().map(|next| &next.layout.topology)
     }
@@ -108,7 +119,11 @@ impl View {
     /// # Errors
     /// Returns [`TopologyError`] if the topology, epoch or nonces are invalid.
     pub fn stable(epoch: u32, topology: Topology, nonces: &Nonces) -> Result<Self, TopologyError> {
-        Self::write(epoch, topology.canonical(), None, nonces)
+        Self::write(Document::new(
+            epoch,
+            Cow::Owned(topology.canonical()),
+            Cow::Borrowed(nonces),
+        ))
     }
 
     /// Creates a joint view of two topologies. `since` is the first epoch of the joint phase, the
@@ -123,30 +138,19 @@ impl View {
         since: u32,
         nonces: &Nonces,
     ) -> Result<Self, TopologyError> {
-        Self::write(
-            epoch,
-            from.canonical(),
-            Some((to.canonical(), since)),
-            nonces,
-        )
+        let joint = Some(ChangeRecord {
+            to: Cow::Owned(to.canonical()),
+            since,
+            out: Names::new(),
+        });
+        Self::write(Document {
+            joint,
+            ..Document::new(epoch, Cow::Owned(from.canonical()), Cow::Borrowed(nonces))
+        })
     }
 
-    fn write(
-        epoch: u32,
-        stable: Topology,
-        joint: Option<(Topology, u32)>,
-        nonces: &Nonces,
-    ) -> Result<Self, TopologyError> {
-        let mut parsed = Document {
-            ringlock: 0,
-            epoch,
-            stable: Cow::Owned(stable),
-            joint: joint.map(|(to, since)| ChangeRecord {
-                to: Cow::Owned(to),
-                since,
-            }),
-            nonces: Cow::Borrowed(nonces),
-        };
+    fn write(mut parsed: Document<'_>) -> Result<Self, TopologyError> {
+        let epoch = parsed.epoch;
         parsed.ringlock = parsed.form();
         let text: Arc<str> = serde_json::to_string(&parsed)
             .map_err(|error| damaged(ViewId { epoch, digest: 0 }, &error))?
@@ -203,11 +207,14 @@ impl View {
         if id.epoch == 0 || id.epoch >= EPOCH_LIMIT {
             return Err(damaged(id, &"its epoch is out of range"));
         }
-        let layout = Layout::new(parsed.stable.into_owned())?;
+        if !parsed.has_valid_failover() {
+            return Err(damaged(id, &"its failover state does not fit its topology"));
+        }
+        let layout = Layout::new(parsed.stable.into_owned(), parsed.out)?;
         let mut nodes = layout.topology.nodes.clone();
         let next = match parsed.joint {
             Some(joint_phase) if (1..=id.epoch).contains(&joint_phase.since) => {
-                let layout = Layout::new(joint_phase.to.into_owned())?;
+                let layout = Layout::new(joint_phase.to.into_owned(), joint_phase.out)?;
                 let voters = layout
                     .topology
                     .nodes
@@ -241,6 +248,7 @@ impl View {
                 members,
                 layout,
                 next,
+                plans_since: parsed.plans_since.unwrap_or(id.epoch),
             }),
             _ => Err(damaged(id, &"not one nonce per node")),
         }
@@ -255,6 +263,48 @@ impl View {
     /// own epoch if the view is stable.
     pub fn since(&self) -> u32 {
         self.next.as_ref().map_or(self.id.epoch, |next| next.since)
+    }
+
+    /// Returns the members that are out once a change in progress has finished.
+    pub fn target_out(&self) -> &Names {
+        self.next
+            .as_ref()
+            .map_or(self.out(), |next| &next.layout.out)
+    }
+
+    /// Returns true if a change is in progress that only takes members out or returns them (K1).
+    pub fn is_automatic_change(&self) -> bool {
+        self.out() != self.target_out() && self.topology() == self.target()
+    }
+
+    /// Returns true if an automatic change is moving the keys of the member `name`.
+    pub fn is_moving(&self, name: &str) -> bool {
+        self.out().contains(name) != self.target_out().contains(name) && self.is_automatic_change()
+    }
+
+    /// Returns the new topology of an operator's change.
+    pub fn planned_next(&self) -> Option<&Topology> {
+        self.next().filter(|_| !self.is_automatic_change())
+    }
+
+    /// Returns the first epoch whose plans are still valid (K10).
+    pub fn plans_since(&self) -> u32 {
+        self.plans_since
+    }
+
+    /// Returns the current topology and any next one, each with the members that are out.
+    pub fn sides(&self) -> impl Iterator<Item = (&Topology, &Names)> {
+        let next = self.next().map(|next| (next, self.target_out()));
+        std::iter::once((self.topology(), self.out())).chain(next)
+    }
+
+    /// Returns the width of the ring that each node of the current topology owns now.
+    pub fn shares(&self) -> Vec<u128> {
+        let owners = self.ring().replica_sets(1);
+        owners.map_or_else(
+            |_| self.ring().shares(),
+            |it| it.avoiding(self.out()).loads(),
+        )
     }
 
     /// Returns the member at index `node`.

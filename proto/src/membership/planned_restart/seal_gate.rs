@@ -341,11 +341,10 @@ pub fn can_readmit(view: &View, targets: &[NodeIndex]) -> bool {
 /// Returns true if some keys can be neither locked nor extended while `targets` are sealed.
 pub fn blocks_keys(view: &View, targets: &[NodeIndex]) -> bool {
     let is_target = |name: &str| targets.iter().any(|&node| view.member(node).name == name);
-    let mut topologies = std::iter::once(view.topology()).chain(view.next());
-    topologies.any(|topology| {
+    view.sides().any(|(topology, out)| {
         let overrides = topology.overrides.iter().map(|other| other.replicas);
         overrides.chain([topology.replicas]).any(|replicas| {
-            let Ok(sets) = topology.replica_sets(replicas) else {
+            let Ok(sets) = topology.replica_sets(replicas).map(|it| it.avoiding(out)) else {
                 return true;
             };
             let is_sealed = |node: &&NodeIndex| is_target(sets.ring().member(**node).name());

@@ -127,6 +127,16 @@ impl NodeError {
         }
     }
 
+    /// Appends `note` to the message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_note(self, note: &str) -> Self {
+        Self {
+            message: format!("{} ({note})", self.message).into(),
+            ..self
+        }
+    }
+
     /// Returns true if the request was never sent, so that there is nothing to undo.
     pub fn is_unsent(&self) -> bool {
         self.is_unsent

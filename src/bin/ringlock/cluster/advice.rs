@@ -280,7 +280,21 @@ impl ClusterSnapshot<'_> {
             let names = returning.join(" ");
             advice.run(format!("ringlock readmit {names} --wait"), READMITS);
         }
-        if view.next().is_some() && can_finish(view, &advice.lost) {
+        let has_misplaced_keys = view.is_automatic_change()
+            || view
+                .members()
+                .any(|it| advice.lost.contains(&it.name) != view.out().contains(&it.name));
+        if view.topology().failover()
+            && view.planned_next().is_none()
+            && has_misplaced_keys
+            && returning.is_empty()
+        {
+            advice.run(
+                READMIT,
+                "waits until the keys have moved, which a running router also brings about",
+            );
+        }
+        if view.planned_next().is_some() && can_finish(view, &advice.lost) {
             let effect = "finishes the change; `ringlock abort` rolls it back";
             advice.run("ringlock resume", effect);
         }
@@ -344,10 +358,10 @@ fn can_finish(view: &View, lost: &[String]) -> bool {
 impl Advice {
     /// Adds the commands that take the lost nodes out of a cluster that can vote.
     fn add_removal(&mut self, view: &View) {
-        if self.lost.is_empty() || view.next().is_some() && can_finish(view, &self.lost) {
+        if self.lost.is_empty() || view.planned_next().is_some() && can_finish(view, &self.lost) {
             return;
         }
-        if view.next().is_some() {
+        if view.planned_next().is_some() {
             return self.if_lost.push(ABORT.into());
         }
         let rest = without(view.topology(), &self.lost);
@@ -444,7 +458,7 @@ fn replacement(snapshot: &ClusterSnapshot<'_>, view: &View, lost: &[String]) -> 
         format!("replace {old} --by {new} --url {url}")
     };
     let changes: Vec<_> = lost.iter().map(change).collect();
-    (view.next().is_none() && !lost.is_empty())
+    (view.planned_next().is_none() && !lost.is_empty())
         .then(|| format!("ringlock plan {} --out plan.json", changes.join(" --and ")))
 }
 

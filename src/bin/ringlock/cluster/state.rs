@@ -112,6 +112,24 @@ impl State {
 impl ClusterSnapshot<'_> {
     /// Returns each node's state and optional explanation, in the order of the server reports.
     pub(crate) fn states(&self) -> Vec<(State, Option<String>)> {
+        let mut states = self.server_states();
+        for (report, (_, reason)) in self.server_reports.iter().zip(&mut states) {
+            if let Some(note) = self
+                .view
+                .as_ref()
+                .and_then(|it| failover_note(it, &report.name))
+            {
+                *reason = Some(
+                    reason
+                        .take()
+                        .map_or(note.into(), |it| format!("{it}; {note}")),
+                );
+            }
+        }
+        states
+    }
+
+    fn server_states(&self) -> Vec<(State, Option<String>)> {
         let possible_members = self
             .view
             .as_ref()
@@ -385,6 +403,20 @@ fn non_member(
         ),
         _ => "it is not a member of the cluster: if it is new, it joins when you apply a `ringlock plan` that adds it; if it has left, remove it from the configuration; otherwise follow \"Two clusters\" in the guide's Operations page".into(),
     }
+}
+
+/// Says where an automatic failover has put the keys of the member `name`.
+pub(crate) fn failover_note(view: &View, name: &str) -> Option<&'static str> {
+    Some(match (view.out().contains(name), view.is_moving(name)) {
+        (false, false) => return None,
+        (false, true) => {
+            "its keys are failing over to other nodes, which takes max_ttl + view_lease"
+        }
+        (true, false) => {
+            "it is out: other nodes have its keys, which move back once it has served for a little more than max_ttl"
+        }
+        (true, true) => "its keys are moving back to it, which takes max_ttl",
+    })
 }
 
 /// Says whether the server of a removed node at `address` can be shut down.

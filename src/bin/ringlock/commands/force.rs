@@ -118,6 +118,7 @@ impl Options {
             }
         }
         config.router.init = Init::Wait;
+        config.router.failover = remaining.max_out() > 0;
         config.check()?;
         Ok(Some(config))
     }

@@ -28,7 +28,8 @@ use crate::progress::{ProgressReporter, RENEWING};
 ///
 /// With --wait it also bootstraps a cluster in which half or more of the nodes lost their data,
 /// unless init or RINGLOCK_INIT is never. If no server has a stored view, that needs a
-/// configuration file.
+/// configuration file. With `failover = true` and no NODE, it also moves the keys of dead nodes away,
+/// and those of recovered nodes back.
 ///
 /// A further failure while the command runs can end it before --patience is over. In a script,
 /// repeat the command until it exits with 0.
@@ -60,6 +61,9 @@ struct Readmitted {
     /// The time until the last node has settled, if all are serving.
     #[serde(skip)]
     settled_in: Option<Duration>,
+    /// Whether the command should also move keys, as a router would.
+    #[serde(skip)]
+    has_failover: bool,
 }
 
 #[derive(Serialize)]
@@ -113,7 +117,7 @@ async fn readmit(
     if is_file && may_bootstrap && !has_connected {
         warn_if_outdated(config.clone(), output).await;
     }
-    if first.out.is_empty() {
+    if first.out.is_empty() && !first.has_failover {
         return Ok(first);
     }
     let before: Vec<String> = first.out.iter().map(|out| out.node.clone()).collect();
@@ -167,6 +171,7 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
     Ok(Readmitted {
         view: view.id().to_string(),
         readmitted: Vec::new(),
+        has_failover: view.topology().failover() && options.nodes.is_empty(),
         unrecorded_moves: snapshot.unrecorded_moves(),
         settled_in: settled_in.filter(|_| out.iter().all(|out| out.state == State::Settling)),
         out,
@@ -177,7 +182,7 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
 fn readmit_failure(error: RebalanceError, router: &Router) -> Failure {
     match error {
         // There is no membership change to resume or abort.
-        RebalanceError::Blocked { nodes } if router.view().next().is_none() => {
+        RebalanceError::Blocked { nodes } if router.view().planned_next().is_none() => {
             let next = if nodes.iter().all(|(_, it)| *it == Obstacle::Silent) {
                 "bring it back or continue without it, as `ringlock status` shows; then repeat the command"
             } else {
@@ -202,12 +207,17 @@ async fn wait(
     let mut interrupts = Interrupts::listen()?;
     let mut reporter = ProgressReporter::new(output);
     let readmit = async {
-        if reported.settled_in.is_none() {
+        if reported.settled_in.is_none() || reported.has_failover {
             let router = connect(config.clone()).await?;
             let rebalancer = options.change_options.apply_to(router.rebalancer());
             let watch = |progress: &Progress| reporter.readmission(progress);
             let done = rebalancer.readmit(options.nodes.clone(), watch).await;
             done.map_err(|error| readmit_failure(error, &router))?;
+            if reported.has_failover {
+                rebalancer
+                    .await_failover(|progress| reporter.change(progress))
+                    .await?;
+            }
             reported = poll(options, config).await?;
         }
         // Nodes that another router readmitted earlier may still be settling.
@@ -221,7 +231,7 @@ async fn wait(
     tokio::select! {
         done = readmit => done,
         exit = interrupts.recv() => {
-            let message = "interrupted: for any node that is still in quarantine, the next run restarts the wait";
+            let message = "interrupted; completed steps remain in effect";
             Err(Failure::new(exit, message).next("let the command run for max_ttl + view_lease plus a few seconds (up to 30s with distant servers), and with replicas above 1 for another max_ttl"))
         }
     }

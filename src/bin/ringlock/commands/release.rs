@@ -8,14 +8,17 @@ use clap::Args;
 use ringlock::node::redis::inspect::{Entry, MAX_READERS};
 use ringlock::proto::lease::Permit;
 use ringlock::proto::node::message::Reply;
+use ringlock::rebalancer::View;
 use ringlock::{Config, Key, NodeError};
 use serde::Serialize;
 
 use super::locks::{self, Lock};
 use crate::cluster::{Cluster, ClusterSnapshot, Inspection};
+use crate::connection::connect;
 use crate::key_text::KeyText;
 use crate::locks_view::{LockView, Skipped};
 use crate::output::{Exit, Failure, Output, or_dash, printable};
+use crate::progress::ProgressReporter;
 use crate::table::table;
 
 /// Forcibly release another client's lock.
@@ -24,7 +27,7 @@ use crate::table::table;
 /// automatic renewal, otherwise at most until the TTL expires. Until then, only resources that
 /// check fencing tokens are protected. The holder then finds that its entry is gone and cannot
 /// recreate it: a forcibly released lease stays lost. A lease that was granted after this command
-/// inspected the nodes is not affected.
+/// inspected the nodes is not affected. While an automatic failover moves the key, the command waits.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// The lock key.
@@ -118,8 +121,9 @@ pub(crate) async fn run(
         None => key,
     };
     let cluster = Cluster::new(config)?;
-    let mut snapshot = cluster.snapshot().await?;
-    snapshot.check_any()?;
+    let inspect =
+        async || snapshot_at_rest(&cluster, config, options.force.then_some(&key), output).await;
+    let mut snapshot = inspect().await?;
     locks::warn_of_other_cluster(&snapshot, output);
     snapshot.remove_retired();
     locks::warn_of_lost_entries(&snapshot, output);
@@ -140,16 +144,31 @@ pub(crate) async fn run(
     let mut nodes = delete_entries(&mut snapshot, &key, &entries, &found.skipped).await;
     correct(&mut nodes, &snapshot, &found.no_locks);
     let mut is_held_again = delete_recreated(&mut snapshot, &key, &found.all).await;
+    // K11: a failover that began meanwhile may have carried the lease to another node.
+    let mut was_carried = false;
+    if snapshot
+        .view
+        .as_ref()
+        .is_some_and(|it| it.topology().failover())
+        && !held.is_empty()
+    {
+        let mut later = inspect().await?;
+        was_carried = later.view != snapshot.view
+            && !delete_recreated(&mut later, &key, &found.all)
+                .await
+                .is_empty();
+    }
     // An entry whose deletion failed does not count as recreated.
     is_held_again.retain(|&index| nodes[index].outcome != Outcome::Failed);
     let is_done = |index: usize| {
         let is_in_the_way = matches!(nodes[index].outcome, Outcome::Failed | Outcome::NoLock);
         !is_in_the_way && !is_held_again.contains(&index)
     };
-    let is_free = match snapshot.place(&key) {
-        Some(place) => place.placement.has_quorum(place.voters(is_done)),
-        None => (0..nodes.len()).all(is_done),
-    };
+    let is_free = !was_carried
+        && match snapshot.place(&key) {
+            Some(place) => place.placement.has_quorum(place.voters(is_done)),
+            None => (0..nodes.len()).all(is_done),
+        };
     let is_released = is_free && found.crowded.is_none();
     let released = Released {
         key: KeyText::new(key.as_bytes()),
@@ -162,25 +181,65 @@ pub(crate) async fn run(
     if is_released {
         return Ok(ExitCode::SUCCESS);
     }
+    Err(failure(
+        &released,
+        is_free,
+        was_carried || !is_held_again.is_empty(),
+    ))
+}
+
+/// Inspects the cluster, after waiting for any automatic change that moves `key` (K11).
+async fn snapshot_at_rest<'c>(
+    cluster: &'c Cluster,
+    config: &Config,
+    key: Option<&Key>,
+    output: Output,
+) -> Result<ClusterSnapshot<'c>, Failure> {
+    let is_moving = |(view, key): (&View, &Key)| {
+        view.is_automatic_change() && view.place(key).nodes().len() > view.replicas(key)
+    };
+    loop {
+        let snapshot = cluster.snapshot().await?;
+        snapshot.check_any()?;
+        if !snapshot.view.as_ref().zip(key).is_some_and(is_moving) {
+            return Ok(snapshot);
+        }
+        let (router, mut reporter) = (
+            connect(config.clone()).await?,
+            ProgressReporter::new(output),
+        );
+        router
+            .rebalancer()
+            .await_automatic_change(|progress| reporter.change(progress))
+            .await?;
+    }
+}
+
+/// Explains why the key may still be locked.
+fn failure(released: &Released, is_free: bool, is_recreated: bool) -> Failure {
     if is_free {
         let message = format!(
             "{}: {MAX_READERS} readers were released, and there may be more",
             released.key
         );
-        return Err(Failure::new(Exit::Failed, message).next("repeat the command"));
+        return Failure::new(Exit::Failed, message).next("repeat the command");
     }
-    if !is_held_again.is_empty() {
+    if is_recreated {
         let message = format!("{}: its holder recreates it each time", released.key);
-        return Err(Failure::new(Exit::Failed, message).next("try again, or stop the holder"));
+        return Failure::new(Exit::Failed, message).next("try again, or stop the holder");
     }
-    if !found.no_locks.is_empty() {
+    if released
+        .nodes
+        .iter()
+        .any(|it| it.outcome == Outcome::NoLock)
+    {
         let message = format!(
             "{} holds something other than a lock of ringlock on so many nodes that it cannot be locked",
             released.key
         );
-        return Err(Failure::new(Exit::Failed, message).next(locks::NO_LOCK));
+        return Failure::new(Exit::Failed, message).next(locks::NO_LOCK);
     }
-    Err(no_quorum_failure(&released))
+    no_quorum_failure(released)
 }
 
 /// Keeps only the locks with `label`, if one is given. Returns the labels of the others.

@@ -131,9 +131,9 @@ fn shares(view: &View) -> Result<Vec<Share>, Failure> {
         let sets = ring.replica_sets(count).map_err(|error| {
             Failure::from(ringlock::ConfigError::from(TopologyError::from(error)))
         })?;
-        loads.push((count, sets.loads()));
+        loads.push((count, sets.avoiding(view.out()).loads()));
     }
-    let owned = ring.shares();
+    let owned = view.shares();
     let nodes = topology.nodes.iter().enumerate();
     let share = nodes.map(|(index, node)| Share {
         node: node.name.clone(),

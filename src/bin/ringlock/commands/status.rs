@@ -78,6 +78,9 @@ struct Status {
     outages: Vec<Outage>,
     /// The membership change in progress; `null` if the view is stable.
     joint: Option<Joint>,
+    /// Omitted unless automatic failover is on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failover: Option<Failover>,
     /// The semaphores with permits in use.
     permits: Vec<permits::Semaphore>,
     #[serde(flatten)]
@@ -93,6 +96,24 @@ struct ShortfallReport {
     lacks: String,
     /// The commands that fix the shortfall.
     remedy: String,
+}
+
+/// The state of automatic failover.
+#[derive(Serialize)]
+struct Failover {
+    /// The nodes whose keys are on other nodes.
+    out: BTreeSet<String>,
+    /// The same, once a change in progress has finished.
+    next_out: BTreeSet<String>,
+}
+
+impl Failover {
+    fn from_view(view: &View) -> Option<Self> {
+        view.topology().failover().then(|| Self {
+            out: view.out().clone(),
+            next_out: view.target_out().clone(),
+        })
+    }
 }
 
 /// An unfinished membership change.
@@ -114,11 +135,20 @@ impl Joint {
             let names = one.nodes.iter().map(|node| node.name.clone());
             names.filter(|name| !has(name)).collect()
         };
+        let moving = view.members().filter(|it| view.is_moving(&it.name));
+        let failovers = moving.map(|node| {
+            let verb = if view.out().contains(&node.name) {
+                "returns"
+            } else {
+                "goes out"
+            };
+            format!("node {} {verb} by automatic failover", node.name)
+        });
         Some(Self {
             since: view.since(),
             joining: only_in(to, from),
             leaving: only_in(from, to),
-            changes: from.changes_to(to),
+            changes: from.changes_to(to).into_iter().chain(failovers).collect(),
         })
     }
 }
@@ -163,14 +193,7 @@ pub(crate) async fn run(
     let mut snapshot = cluster.snapshot().await?;
     let nodes = nodes(&snapshot);
     let unconfigured = snapshot.unconfigured();
-    let shortfall = snapshot.shortfall(config).map(|shortfall| ShortfallReport {
-        lacks: shortfall.to_string(),
-        remedy: if is_split(&snapshot) {
-            SPLIT_ADVICE.into()
-        } else {
-            shortfall.remedy()
-        },
-    });
+    let shortfall = shortfall(config, &snapshot);
     let mut service = availability(&snapshot, &nodes);
     if let Some(caveat) = caveat(&snapshot, &nodes, shortfall.is_some()) {
         service.summary += &format!("; {caveat}");
@@ -178,6 +201,7 @@ pub(crate) async fn run(
     let meaning = service.human();
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());
+    let failover = snapshot.view.as_ref().and_then(Failover::from_view);
     let mut advice = snapshot.advice(config);
     let steps = [
         warnings(config, &snapshot),
@@ -204,12 +228,14 @@ pub(crate) async fn run(
         is_degraded: nodes.iter().any(|node| node.state.is_degraded())
             || !unconfigured.is_empty()
             || shortfall.is_some()
-            || joint.is_some(),
+            || joint.is_some()
+            || failover.as_ref().is_some_and(|it| !it.out.is_empty()),
         nodes,
         unconfigured,
         shortfall,
         outages: service.outages,
         joint,
+        failover,
         permits,
         advice,
         hot,
@@ -226,6 +252,17 @@ pub(crate) async fn run(
         Exit::Degraded.into()
     } else {
         ExitCode::SUCCESS
+    })
+}
+
+fn shortfall(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Option<ShortfallReport> {
+    snapshot.shortfall(config).map(|shortfall| ShortfallReport {
+        lacks: shortfall.to_string(),
+        remedy: if is_split(snapshot) {
+            SPLIT_ADVICE.into()
+        } else {
+            shortfall.remedy()
+        },
     })
 }
 
@@ -362,6 +399,9 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
             "stable"
         };
         text += &format!("\nview {view}, {word}");
+        if status.failover.is_some() {
+            text += ", with automatic failover";
+        }
     }
     text += &format!("\n{}", rows(&status.nodes));
     if let Some(joint) = &status.joint {

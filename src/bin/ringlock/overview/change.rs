@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlock::proto::membership::topology::Topology;
 use ringlock::proto::membership::transition::{Action, Goal, Transition, WaitReason};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::time::Instant;
@@ -43,13 +44,18 @@ pub(super) struct ChangeObserver {
 impl ChangeObserver {
     /// Returns `None` if the view is stable.
     pub(super) fn new(view: &Arc<View>) -> Option<Self> {
-        let goal = Goal::Reach {
+        let reach = |to: &Topology| Goal::Reach {
             from: view.topology().clone(),
-            to: view.next()?.clone(),
+            to: to.clone(),
         };
+        let mut transition = Transition::new(
+            view.planned_next().map_or(Goal::Keep, reach),
+            Arc::clone(view),
+        );
+        transition.set_wanted_out(Some(view.target_out().clone()));
         Some(Self {
             joint: Joint::from_view(view)?,
-            transition: Transition::new(goal, Arc::clone(view)),
+            transition,
             begun: std::time::Instant::now(),
             whole: Duration::ZERO,
         })
@@ -68,6 +74,9 @@ impl ChangeObserver {
             Ok(Action::Wait { until, reason }) => {
                 let phase = match reason {
                     WaitReason::Quarantine => Phase::Quarantine,
+                    WaitReason::Leases if self.transition.view().is_automatic_change() => {
+                        Phase::Failover
+                    }
                     WaitReason::Leases => Phase::Joint,
                 };
                 (describe_phase(&phase), Some(until.saturating_since(now)))

@@ -60,7 +60,7 @@ pub(super) fn on_mismatch(value: &str) -> String {
 }
 
 /// Returns the section, key and value of each setting that a file has once.
-fn settings(topology: &Topology) -> [(&'static str, &'static str, String); 7] {
+fn settings(topology: &Topology) -> [(&'static str, &'static str, String); 8] {
     let shared_leases = topology.shared_leases.to_string();
     let on_data_loss = quoted(&topology.on_data_loss().to_string());
     [
@@ -68,6 +68,7 @@ fn settings(topology: &Topology) -> [(&'static str, &'static str, String); 7] {
         ("router", "max_ttl", duration(topology.max_ttl_ms)),
         ("router", "view_lease", duration(topology.view_lease_ms)),
         ("router", "shared_leases", shared_leases),
+        ("router", "failover", topology.failover().to_string()),
         ("router", "on_data_loss", on_data_loss),
         ("ring", "format", quoted(&topology.format.to_string())),
         ("ring", "vnodes", topology.vnodes.to_string()),

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-use super::Nonces;
+use super::{Names, Nonces};
 use crate::membership::configuration::topology::Topology;
 
 #[derive(Serialize, Deserialize)]
@@ -13,6 +13,11 @@ pub(super) struct Document<'a> {
     pub(super) ringlock: u32,
     pub(super) epoch: u32,
     pub(super) stable: Cow<'a, Topology>,
+    #[serde(default, skip_serializing_if = "Names::is_empty")]
+    pub(super) out: Names,
+    /// The default is `epoch`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) plans_since: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) joint: Option<ChangeRecord<'a>>,
     pub(super) nonces: Cow<'a, Nonces>,
@@ -29,9 +34,36 @@ pub(super) struct VersionHeader {
 pub(super) struct ChangeRecord<'a> {
     pub(super) to: Cow<'a, Topology>,
     pub(super) since: u32,
+    #[serde(default, skip_serializing_if = "Names::is_empty")]
+    pub(super) out: Names,
 }
 
-impl Document<'_> {
+impl<'a> Document<'a> {
+    /// Creates a stable document in which no node is out. Its version is set when it is written.
+    pub(super) fn new(epoch: u32, stable: Cow<'a, Topology>, nonces: Cow<'a, Nonces>) -> Self {
+        Self {
+            ringlock: 0,
+            epoch,
+            stable,
+            out: Names::new(),
+            plans_since: None,
+            joint: None,
+            nonces,
+        }
+    }
+
+    /// Returns true if the fields of automatic failover fit the topologies.
+    pub(super) fn has_valid_failover(&self) -> bool {
+        let fits = |topology: &Topology, out: &Names| {
+            out.len() <= topology.max_out() && out.iter().all(|name| topology.has_node(name))
+        };
+        fits(&self.stable, &self.out)
+            && self.joint.as_ref().is_none_or(|it| fits(&it.to, &it.out))
+            && self
+                .plans_since
+                .is_none_or(|it| self.stable.failover() && it < self.epoch)
+    }
+
     /// Returns the oldest format version that can represent the document's topologies.
     pub(super) fn form(&self) -> u32 {
         let next = self.joint.as_ref().map_or(0, |change| change.to.form());

@@ -248,7 +248,8 @@ impl Goal {
             cluster: stored.cluster.clone(),
             permits: stored.permits.clone(),
             ..with_lease_settings_of(stored, configured.clone())
-        };
+        }
+        .without_unusable_failover();
         let requirements = Requirements {
             epoch: view.id().epoch,
             wait: configured.max_ttl() + configured.view_lease(),

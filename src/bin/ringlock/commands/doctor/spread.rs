@@ -1,10 +1,12 @@
-//! Checks that no single host or zone can cost the cluster its majority.
+//! Checks what the loss of one node, host or zone would cost.
 
 use std::collections::BTreeMap;
 
 use ringlock::proto::membership::topology::Topology;
+use ringlock::proto::membership::view::View;
 
 use crate::checklist::Report;
+use crate::cluster::failover_note;
 
 /// Warns of each host or zone that half or more of the nodes share. Replica placement does not help
 /// there, because a bootstrap pauses every key.
@@ -26,6 +28,30 @@ pub(crate) fn check(topology: &Topology, report: &mut Report) {
             );
             let remedy = format!("give each {kind} fewer than half of the nodes");
             report.warn("spread", None, detail, remedy);
+        }
+    }
+}
+
+/// Reports the nodes that are out, and recommends automatic failover if a dead node would block keys.
+pub(crate) fn check_failover(view: &View, report: &mut Report) {
+    const CHECK: &str = "dead nodes";
+    let topology = view.target();
+    let is_sharded = topology.replicas == 1 || topology.overrides.iter().any(|it| it.replicas == 1);
+    if topology.failover() {
+        report.ok(CHECK, None, "their keys fail over automatically");
+    } else if is_sharded
+        && topology
+            .clone()
+            .with_failover(true)
+            .check_failover()
+            .is_ok()
+    {
+        // Not a warning: scripts that require a clean report must keep working.
+        report.ok(CHECK, None, "their sharded keys wait for an operator; recommended once every process is upgraded: `ringlock plan failover on`");
+    }
+    for node in view.members() {
+        if let Some(note) = failover_note(view, &node.name) {
+            report.warn(CHECK, Some(&*node.name), note, "see `ringlock status`");
         }
     }
 }

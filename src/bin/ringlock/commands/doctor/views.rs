@@ -14,7 +14,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
     };
     let remedy = remedy(config, snapshot);
     let is_split = is_split(snapshot);
-    if view.next().is_some() {
+    if view.planned_next().is_some() {
         let detail = format!("a change has been in progress since epoch {}", view.since());
         report.warn("view", None, detail, remedy.clone());
     }

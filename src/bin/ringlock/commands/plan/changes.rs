@@ -109,6 +109,12 @@ pub(crate) enum ChangeCommand {
         #[arg(value_name = "on|off", hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
         are_on: bool,
     },
+    /// Choose whether the keys of a dead node move to other nodes automatically. With `on`, routers of
+    /// version 0.2.1 or earlier stop working.
+    Failover {
+        #[arg(value_name = "on|off", hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
+        is_on: bool,
+    },
     /// Choose whether the cluster waits for lost locks to expire after a data loss, or continues
     /// immediately. With `continue` a key can have two holders, and routers without that setting
     /// stop working.
@@ -216,6 +222,7 @@ impl ChangeCommand {
             },
             Self::MaxTtl { span } => Change::MaxTtl(*span),
             Self::ViewLease { span } => Change::ViewLease(*span),
+            Self::Failover { is_on } => Change::Failover(*is_on),
             Self::SharedLeases { are_on } => Change::SharedLeases(*are_on),
             Self::OnDataLoss { setting } => Change::OnDataLoss(*setting),
         }

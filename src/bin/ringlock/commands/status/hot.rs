@@ -200,6 +200,7 @@ fn expected(names: &[String], view: &View, grown: &[Option<Growth>]) -> Option<V
             .ring()
             .replica_sets(usize::from(replicas))
             .ok()?
+            .avoiding(view.out())
             .loads();
         let load = |index: usize| {
             let member = view.index_of(&names[index])?;

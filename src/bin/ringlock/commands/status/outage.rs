@@ -89,13 +89,12 @@ impl Outage {
 /// needs both topologies, so the larger outage is reported.
 fn outages(view: &View, out: &BTreeSet<&str>) -> Vec<Outage> {
     let is_up = |node| !out.contains(&*view.member(node).name);
-    let topologies = [Some(view.topology()), view.next()];
     let mut found: Vec<Outage> = Vec::new();
-    for topology in topologies.into_iter().flatten() {
+    for side @ (topology, _) in view.sides() {
         let overrides = topology.overrides.iter();
         let prefixes = overrides.map(|exception| (&*exception.prefix, exception.replicas));
         for (prefix, replicas) in [("", topology.replicas)].into_iter().chain(prefixes) {
-            let outage = outage(topology, prefix, replicas, out);
+            let outage = outage(side, prefix, replicas, out);
             match found.iter_mut().find(|known| known.prefix == prefix) {
                 Some(known) if known.shares() < outage.shares() => *known = outage,
                 Some(_) => {}
@@ -111,10 +110,18 @@ fn outages(view: &View, out: &BTreeSet<&str>) -> Vec<Outage> {
     found
 }
 
-fn outage(topology: &Topology, prefix: &str, replicas: usize, out: &BTreeSet<&str>) -> Outage {
+fn outage(
+    (topology, failed_over): (&Topology, &BTreeSet<String>),
+    prefix: &str,
+    replicas: usize,
+    out: &BTreeSet<&str>,
+) -> Outage {
     let (mut blocked, mut weakened) = (0, 0);
     // A served view has replica sets for each of its replica counts.
-    if let Ok(sets) = topology.replica_sets(replicas) {
+    if let Ok(sets) = topology
+        .replica_sets(replicas)
+        .map(|it| it.avoiding(failed_over))
+    {
         let ring = sets.ring();
         for (segment, _, range) in ring.arcs() {
             let set = sets.of_segment(segment).iter();
