@@ -168,6 +168,7 @@ each_is_caught! { Mutant;
     without_a_wait_for_what_a_new_owner_forgot: NoJointPhaseWait in FORGOTTEN_JOINT_PHASE,
     with_a_joint_phase_one_tick_early: ShortJointPhaseWait in SHRINK,
     without_the_view_lease_in_the_wait: NoViewLeaseWait in OUT_OF_REACH_BRIEFLY,
+    #[ignore = "long: scripts/model.sh; the same safeguard is removed from a smaller world"]
     without_the_view_lease_for_dead_shards: NoViewLeaseWait in TAKEN_OUT_BRIEFLY,
     without_a_wait_for_dead_shards: NoJointPhaseWait in OUT_AND_BACK,
     with_dead_shards_forgotten: OutForgotten in NEW_EPOCH_WHILE_OUT,

@@ -408,16 +408,22 @@ impl ViewNodes {
         refused.flatten().unwrap_or(cause)
     }
 
-    /// Adds to the `error` of a silent node that its keys are moving.
+    /// Adds to the `error` of a silent node what an automatic failover does about it.
     fn with_failover_note(&self, node: NodeIndex, error: NodeError) -> NodeError {
         let name = &*self.handle(node).name;
-        let is_going_out = self.view.is_moving(name) && !self.view.out().contains(name);
-        let Some(due) = self.failover_due.lock().filter(|_| is_going_out) else {
+        if !self.view.topology().failover() || self.view.out().contains(name) {
             return error;
+        }
+        let Some(due) = self
+            .failover_due
+            .lock()
+            .filter(|_| self.view.is_moving(name))
+        else {
+            return error.with_note("if it stays down, a process that keeps running fails its keys over, as does `ringlock readmit --wait`");
         };
         let seconds = due.saturating_since(clock::now()).as_secs() + 1;
         error.with_note(&format!(
-            "its keys fail over to other nodes within about {seconds}s"
+            "its keys fail over to other nodes in about {seconds}s if this process keeps running"
         ))
     }
 

@@ -14,9 +14,12 @@ impl Rebalancer {
         &self,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        // After false alarms, the next suspicion can be hours away.
+        // After false alarms, the next suspicion can be hours away. A return is put off for as long as its
+        // node rejects writes.
+        let began = clock::now();
         let is_soon = |nodes: &ViewNodes| {
-            let limit = clock::now() + 2 * (nodes.view.max_ttl() + nodes.view.view_lease());
+            let limit = began.max(nodes.created_at)
+                + (nodes.view.max_ttl() + nodes.view.view_lease()) * 3 / 2;
             nodes.failover_due.lock().is_some_and(|due| due < limit)
         };
         self.wait_while(is_soon, progress).await
@@ -71,7 +74,8 @@ impl Rebalancer {
             {
                 return Err(RebalanceError::FailoverBlocked { view });
             }
-            let remaining = due.map(|due| due.saturating_since(now));
+            let change = nodes.view.max_ttl() * u32::from(!is_moving);
+            let remaining = due.map(|due| due.saturating_since(now) + change);
             progress(&Progress {
                 phase: Phase::Failover,
                 view,

@@ -94,11 +94,12 @@ impl Round {
                 .ttl(TTL)
                 .node_timeout(Duration::from_millis(500))
                 .configure(|config| (config.router.max_ttl, config.router.view_lease) = (TTL, TTL));
+            // A node that is given by URL would fall back to the address in the view, another router's link.
             let builder = own
                 .iter()
                 .enumerate()
                 .fold(builder, |builder, (index, it)| {
-                    builder.node(name(index), it.url())
+                    builder.custom_node(name(index), Arc::new(connect(&it.url())))
                 });
             routers.push(builder.connect().await.unwrap());
         }
@@ -192,11 +193,9 @@ impl Round {
         let mut transition =
             Transition::new(Goal::Keep, Arc::new(View::clone(&view))).with_fenced([name(0)]);
         transition.set_wanted_out(Some(view.target_out().clone()));
-        let connect =
-            |server: &RedisServer| RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
         let nodes: Vec<_> = view
             .indices()
-            .zip(self.servers.iter().map(connect))
+            .zip(self.servers.iter().map(|it| connect(&it.url())))
             .skip(1)
             .collect();
         let early = loop {
@@ -218,6 +217,10 @@ impl Round {
                 .unwrap();
         }
     }
+}
+
+fn connect(url: &str) -> RedisNode {
+    RedisNode::new(url, RedisOptions::default()).unwrap()
 }
 
 async fn isolate_a_holder(is_wait_shortened: bool) -> Verdict {

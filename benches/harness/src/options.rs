@@ -214,7 +214,8 @@ impl Options {
         }
         // Rules for key prefixes are left out, because the benchmark has its own keys.
         let mut config = Config::default();
-        config.router = given.router;
+        // Some of the benchmark's clusters have one node.
+        config.router = given.router.failover(false);
         config.ring = given.ring;
         config.tls = given.tls;
         config.nodes = given.nodes;

@@ -34,7 +34,7 @@ pub fn machine_time() -> Option<Duration> {
 }
 
 /// Raises this process's soft limit on open files to `minimum`, if it is lower.
-pub(crate) fn raise_open_file_limit(minimum: u64) -> std::io::Result<()> {
+pub fn raise_open_file_limit(minimum: u64) -> std::io::Result<()> {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.current.map(|current| current.max(minimum));
     Ok(setrlimit(Resource::Nofile, limit)?)

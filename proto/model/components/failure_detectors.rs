@@ -183,3 +183,12 @@ fn fewer_than_half_of_the_nodes_are_out_and_the_dead_one_ends_up_among_them() {
         }
     }
 }
+
+#[test]
+fn an_earlier_false_alarm_does_not_delay_the_rollback_of_a_return() {
+    let views = run(None, DETECTORS, |second, _, node| {
+        node > 0 || matches!(second, 0 | 4 | 30..40)
+    });
+    assert!(views[39].is_automatic_change() && views[39].target_out().is_empty());
+    assert!(views[41].next().is_none() && views[41].out().contains(name(0)));
+}

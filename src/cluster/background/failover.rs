@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::ViewNodes;
+use crate::cluster::registry::NodeRegistry;
 use crate::proto::membership::failover::{Contact, Detector, poll_interval};
 use crate::proto::membership::transition::Transition;
 use crate::proto::membership::view::View;
@@ -18,6 +18,7 @@ use crate::proto::time::Instant;
 pub(super) async fn apply_rules(
     detector: &mut Detector,
     nodes: &ViewNodes,
+    registry: &NodeRegistry,
     snapshot: &ClusterSnapshot,
     transition: &mut Transition,
 ) -> Option<Instant> {
@@ -42,8 +43,10 @@ pub(super) async fn apply_rules(
             .out()
             .difference(&out)
             .filter_map(|name| view.index_of(name));
-        for node in unwritable(nodes, returning).await {
-            contacts[node.get()] = Contact::Unusable;
+        for node in returning {
+            if !is_writable(nodes, node, registry).await {
+                contacts[node.get()] = Contact::Unusable;
+            }
         }
         detector.on_poll(view, snapshot.asked_at, &contacts);
     }
@@ -68,15 +71,16 @@ pub(super) async fn apply_rules(
         .min()
 }
 
-/// Returns the `candidates` that may reject locks (P2). A server that is out of memory still serves a view.
-async fn unwritable(
-    nodes: &ViewNodes,
-    candidates: impl Iterator<Item = NodeIndex>,
-) -> Vec<NodeIndex> {
-    let probes = candidates.map(|node| async move {
-        (nodes.handle(node).node.accepts_writes().await != Ok(true)).then_some(node)
-    });
-    join_all(probes).await.into_iter().flatten().collect()
+/// Returns true if `node` accepts writes (P2), which a server that is out of memory does not. Asks at the
+/// address in the view, because other routers may not know the one that this router uses.
+async fn is_writable(nodes: &ViewNodes, node: NodeIndex, registry: &NodeRegistry) -> bool {
+    let (member, own) = (nodes.view.member(node), nodes.handle(node));
+    let recorded = (own.node.address() != member.address)
+        .then(|| registry.at_new_address(&member.name, &member.address));
+    match recorded.unwrap_or(Ok(None)) {
+        Ok(recorded) => recorded.as_ref().unwrap_or(own).node.accepts_writes().await == Ok(true),
+        Err(_) => false,
+    }
 }
 
 /// Returns true if the rules have work in `view`, even while every member answers.

@@ -361,8 +361,14 @@ impl Reconciler {
         };
         let snapshot = surveyor.snapshot(Group::Members);
         observations::record(view_nodes, transition, snapshot).await;
-        self.failover_poll =
-            failover::apply_rules(&mut self.detector, view_nodes, snapshot, transition).await;
+        self.failover_poll = failover::apply_rules(
+            &mut self.detector,
+            view_nodes,
+            &registry,
+            snapshot,
+            transition,
+        )
+        .await;
         // P5: this router's leases cannot move to a joining node that denies its user, and would be
         // lost if the change completed.
         if let Some(view) = locked_out::roll_back(view_nodes).await? {

@@ -9,7 +9,7 @@ use crate::support::operator::succeed;
 use crate::support::servers::{run, save};
 use crate::support::testbed::{SHORT, Testbed, until};
 
-const WAIT: &str = "wait for the automatic failover of a,";
+const WAIT: &str = "wait for the promotion of a replica of a,";
 const START: &str = "unless it has a replica, start a with whatever data is left";
 const FAIL_OVER: &str = "with a replica, fail over instead";
 

@@ -136,6 +136,30 @@ fn readmit_moves_keys_without_a_router_and_a_replacement_starts_in() {
 }
 
 #[test]
+fn keys_return_only_to_the_recorded_address() {
+    let mut testbed = start(4, SHORT);
+    crate::support::servers::save(&testbed.servers[2]);
+    (2..4).for_each(|node| testbed.servers[node].kill());
+    assert_eq!(testbed.run(&["readmit", "--wait"]).code, 4);
+    succeed(&testbed, "ringlock locks");
+
+    let (urls, [from, to]) = (
+        testbed.urls(),
+        [2, 3].map(|node| testbed.servers[node].directory().join("dump.rdb")),
+    );
+    std::fs::copy(from, to).unwrap();
+    testbed.servers[3].spawn();
+    testbed.amend(&urls[2], &urls[3]);
+    let run = testbed.run(&["readmit", "--wait"]);
+    assert!(
+        run.code == 4 && run.stdout.contains("node c is serving: it is out"),
+        "{run:?}"
+    );
+    change(&testbed, &format!("move c --url {}", urls[3]));
+    succeed(&testbed, "ringlock readmit --wait && ringlock status");
+}
+
+#[test]
 fn a_cluster_that_shrinks_below_three_nodes_turns_it_off() {
     for (dead, command) in [
         (2..3, "ringlock drain c".into()),

@@ -85,7 +85,7 @@ struct History {
     since: Instant,
     /// When the member's last automatic change ended.
     changed_at: Option<Instant>,
-    /// Whether it did not serve at the last poll, or at any since its change began.
+    /// Whether the last poll has missed it, or any poll since its change began.
     was_missed: bool,
     was_ever_reached: bool,
     is_sealed: bool,
@@ -134,8 +134,16 @@ impl Detector {
             if rolled_back.contains(name) && member.was_missed {
                 member.false_alarms = member.caution().saturating_add(1);
             }
-            member.was_missed =
-                member.contact != Contact::Serving || member.was_missed && view.is_moving(name);
+            // The alarm was true. Earlier ones must not delay the rollback of a failed return.
+            if view.out().contains(name) && !before.out().contains(name) {
+                member.false_alarms = 0;
+            }
+            member.was_missed = match member.contact {
+                Contact::Silent | Contact::Unusable => true,
+                // A planned restart explains the silence.
+                Contact::Sealed => false,
+                Contact::Serving | Contact::Empty => member.was_missed && view.is_moving(name),
+            };
         }
     }
 

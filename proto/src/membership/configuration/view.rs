@@ -282,6 +282,14 @@ impl View {
         self.out().contains(name) != self.target_out().contains(name) && self.is_automatic_change()
     }
 
+    /// Returns true if the member `name` is out, and no replica set needs it.
+    pub fn has_no_keys_on(&self, name: &str) -> bool {
+        let mut used = self.layout.tables().flat_map(|it| it.sets()).flatten();
+        self.next.is_none()
+            && self.out().contains(name)
+            && used.all(|&node| self.member(node).name != name)
+    }
+
     /// Returns the new topology of an operator's change.
     pub fn planned_next(&self) -> Option<&Topology> {
         self.next().filter(|_| !self.is_automatic_change())

@@ -19,7 +19,7 @@ use crate::output::{Exit, Failure, printable};
 
 const ABORT: &str = "ringlock abort";
 const READMIT: &str = "ringlock readmit --wait";
-const READMITS: &str = "waits until the nodes serve again, which a running router also brings about; after a failover, first stop or demote the old primary";
+const READMITS: &str = "waits until the nodes serve again, which a running router also brings about; if a replica was promoted, first stop or demote the old primary";
 const BOOTSTRAPS: &str = "bootstraps the cluster; list all its nodes, because bootstrapping only some creates a second cluster; after a DNS or virtual-IP failover, first stop or demote the old primary";
 
 /// The repair steps for an operator.
@@ -130,7 +130,7 @@ impl Advice {
             Some(lost.cloned().collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty())
         };
         let managed = names(true).map(|names| format!(
-            "next: wait for the automatic failover of {names}, and until then do not restart a primary that has a replica, which would overwrite the replica's data; if none comes, check the sentinels or Redis Cluster servers in the urls first: a primary that they do not report may still be granting locks; start a stopped primary that has no replica with whatever data is left"
+            "next: wait for the promotion of a replica of {names}, and until then do not restart a primary that has a replica, which would overwrite the replica's data; if none comes, check the sentinels or Redis Cluster servers in the urls first: a primary that they do not report may still be granting locks; start a stopped primary that has no replica with whatever data is left"
         ));
         let others = names(false).map(|names| format!(
             "next: unless it has a replica, start {names} with whatever data is left; with a replica, fail over instead (see \"Changed addresses\" in the guide's Operations page), because a restart would overwrite the replica's data; if it is running, see `ringlock doctor`"
@@ -291,7 +291,7 @@ impl ClusterSnapshot<'_> {
         {
             advice.run(
                 READMIT,
-                "waits until the keys have moved, which a running router also brings about",
+                "completes the automatic failover or return, as a running router does; it exits with 4 while a node is down",
             );
         }
         if view.planned_next().is_some() && can_finish(view, &advice.lost) {
@@ -418,6 +418,9 @@ impl Advice {
         let lowered =
             all.filter_map(|(prefix, count)| Some((prefix, choose(fewer_replicas(rest, count)?))));
         let lowered: Vec<_> = lowered.collect();
+        if rest.failover() && rest.max_out() == 0 {
+            self.if_lost_edits.push("set failover = false".into());
+        }
         self.if_lost_edits
             .extend(lowered.iter().map(|(prefix, count)| {
                 let keys = prefix.map_or_else(String::new, |prefix| format!(" for {prefix:?}"));

@@ -45,13 +45,19 @@ pub(crate) async fn run(
             let plan = rebalancer.plan([Change::Remove { node }]).await?;
             output.note(&describe_removal(&options.name, &plan));
             let mut nodes = plan.from.nodes.iter();
-            drained = nodes.find(|node| node.name == options.name).cloned();
+            let failover = if plan.from.failover() == plan.to.failover() {
+                ""
+            } else {
+                " --and failover on"
+            };
+            drained = nodes
+                .find(|node| node.name == options.name)
+                .map(|node| node.addition() + failover);
             rebalancer.apply(&plan, watch).await
         },
     )
     .await?;
-    if let Some(node) = drained {
-        let addition = node.addition();
+    if let Some(addition) = drained {
         output.note(&source.qualify(&format!(
             "next, to bring it back: `ringlock plan {addition} --out plan.json`"
         )));
@@ -71,6 +77,9 @@ fn describe_removal(name: &str, plan: &Plan) -> String {
         };
         let share = moves.sets * 100.0;
         text += &format!("\n{share:.1} % of {keys} move to other nodes");
+    }
+    if plan.from.failover() != plan.to.failover() {
+        text += "\nwarning: automatic failover is turned off, because it needs three nodes: remove the setting from each configuration along with the node";
     }
     let mut findings = Report::default();
     spread::check(&plan.to, &mut findings);

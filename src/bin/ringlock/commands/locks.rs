@@ -150,6 +150,9 @@ pub(crate) async fn run(
             skipped.push(missing);
         }
     }
+    if let Some(view) = &snapshot.view {
+        skipped.retain(|it| !view.has_no_keys_on(&it.node));
+    }
     let no_locks = found.no_locks.iter().map(|(key, index)| NoLock {
         key: KeyText::new(key.as_bytes()),
         on: snapshot.server_reports[*index].name.clone(),

@@ -156,7 +156,8 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
             [] => snapshot.is_member(&node) || state == State::Foreign,
             named => named.contains(&node),
         };
-        if !is_meant || state == State::Serving {
+        let has_keys = !options.nodes.is_empty() || !view.out().contains(&node);
+        if !is_meant || state == State::Serving && has_keys {
             return None;
         }
         let seen = server_report.seen.as_ref().ok();

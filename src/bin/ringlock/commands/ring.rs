@@ -75,6 +75,11 @@ pub(crate) async fn run(
         Some(view) => ("served", view),
         None => ("configured", configured(config)?),
     };
+    for name in view.out() {
+        output.note(&format!(
+            "node {name} is out: an automatic failover has moved its keys"
+        ));
+    }
     let mut shares = Shares {
         source,
         view: (source == "served").then(|| view.id().to_string()),

@@ -34,11 +34,11 @@ pub(crate) fn check(topology: &Topology, report: &mut Report) {
 
 /// Reports the nodes that are out, and recommends automatic failover if a dead node would block keys.
 pub(crate) fn check_failover(view: &View, report: &mut Report) {
-    const CHECK: &str = "dead nodes";
+    const CHECK: &str = "ring failover";
     let topology = view.target();
     let is_sharded = topology.replicas == 1 || topology.overrides.iter().any(|it| it.replicas == 1);
     if topology.failover() {
-        report.ok(CHECK, None, "their keys fail over automatically");
+        report.ok(CHECK, None, "on");
     } else if is_sharded
         && topology
             .clone()
@@ -47,7 +47,7 @@ pub(crate) fn check_failover(view: &View, report: &mut Report) {
             .is_ok()
     {
         // Not a warning: scripts that require a clean report must keep working.
-        report.ok(CHECK, None, "their sharded keys wait for an operator; recommended once every process is upgraded: `ringlock plan failover on`");
+        report.ok(CHECK, None, "off, so a dead node's sharded keys wait for an operator; recommended once every process is upgraded: `ringlock plan failover on`");
     }
     for node in view.members() {
         if let Some(note) = failover_note(view, &node.name) {

@@ -94,9 +94,19 @@ pub(super) fn check_members(members: &ClusterSnapshot<'_>, plan: &Plan, report: 
         members.server_reports.iter().zip(members.states())
     {
         let is_leaving = plan.leavers().any(|it| it == name);
+        let is_out = members
+            .view
+            .as_ref()
+            .is_some_and(|it| it.target_out().contains(name));
         let consequence = match state {
             _ if !members.is_member(name) => continue,
             State::Serving | State::Settling | State::Behind => continue,
+            _ if is_out && !is_leaving && !plan.to.failover() => {
+                "it would get its keys back, so the change is blocked until it serves, unless the plan removes it"
+            }
+            _ if is_out && !is_leaving => {
+                "it stays out, and the shares above apply once it has returned"
+            }
             State::Refusing | State::Sealed if is_leaving => {
                 "the change can end the leases that it still has"
             }
