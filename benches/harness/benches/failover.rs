@@ -98,8 +98,7 @@ impl Setup {
                 .info()
                 .unwrap()
                 .all_calls()
-                .into_iter()
-                .map(|(_, calls)| calls)
+                .into_values()
                 .sum::<u64>()
         };
         let before: u64 = servers.iter().map(count).sum();

@@ -185,10 +185,21 @@ fn fewer_than_half_of_the_nodes_are_out_and_the_dead_one_ends_up_among_them() {
 }
 
 #[test]
-fn an_earlier_false_alarm_does_not_delay_the_rollback_of_a_return() {
+fn earlier_rollbacks_do_not_delay_that_of_a_return() {
     let views = run(None, DETECTORS, |second, _, node| {
-        node > 0 || matches!(second, 0 | 4 | 30..40)
+        node > 0 || matches!(second, 0 | 4 | 30..40 | 48..60)
     });
-    assert!(views[39].is_automatic_change() && views[39].target_out().is_empty());
-    assert!(views[41].next().is_none() && views[41].out().contains(name(0)));
+    for failure in [40, 60] {
+        let (before, after) = (&views[failure - 1], &views[failure + 1]);
+        assert!(before.is_automatic_change() && before.target_out().is_empty());
+        assert!(after.next().is_none() && after.out().contains(name(0)));
+    }
+}
+
+#[test]
+fn one_bad_link_does_not_keep_a_recovered_node_out() {
+    let views = run(None, DETECTORS, |second, router, node| {
+        node > 0 || second > 15 && router > 0
+    });
+    assert!(views.last().unwrap().out().is_empty() && epochs(&views) <= 10);
 }

@@ -155,7 +155,8 @@ fn keys_return_only_to_the_recorded_address() {
         run.code == 4 && run.stdout.contains("node c is serving: it is out"),
         "{run:?}"
     );
-    change(&testbed, &format!("move c --url {}", urls[3]));
+    let advice = status(&testbed)["next"][0].as_str().unwrap().to_owned();
+    succeed(&testbed, &format!("{advice} && ringlock apply plan.json"));
     succeed(&testbed, "ringlock readmit --wait && ringlock status");
 }
 

@@ -16,6 +16,10 @@ use crate::time::Instant;
 /// False alarms are forgotten once the member has served for this long without a break.
 const ALARM_MEMORY: Duration = Duration::from_secs(3600);
 
+/// How often a router rolls a failing return back in time to save its leases. Afterward it gives the others
+/// time to complete one, because its own link may be at fault.
+const PROMPT_ROLLBACKS: u32 = 3;
+
 /// What one poll shows about a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Contact {
@@ -134,7 +138,7 @@ impl Detector {
             if rolled_back.contains(name) && member.was_missed {
                 member.false_alarms = member.caution().saturating_add(1);
             }
-            // The alarm was true. Earlier ones must not delay the rollback of a failed return.
+            // The alarm was true. Earlier ones must not delay the return.
             if view.out().contains(name) && !before.out().contains(name) {
                 member.false_alarms = 0;
             }
@@ -203,7 +207,10 @@ impl Detector {
                     // K4, K6: the member that goes out is alive, or the one that returns has lost its data.
                     (false, Contact::Serving) | (true, Contact::Empty) => Some(now),
                     (false, _) | (true, Contact::Serving) => None,
-                    (true, _) => Some(member.since + member.patience(view)),
+                    (true, _) if member.false_alarms < PROMPT_ROLLBACKS => {
+                        Some(member.since + first_patience(view))
+                    }
+                    (true, _) => Some(member.since + view.max_ttl() + view.view_lease()),
                 },
             );
         match rollbacks.min() {
@@ -286,7 +293,7 @@ impl History {
         let rest = view.max_ttl() * 11 / 10;
         let wait = match (is_out, self.contact) {
             (false, Contact::Silent) => self.patience(view),
-            (true, Contact::Serving) => rest,
+            (true, Contact::Serving) => rest.max(self.patience(view)),
             _ => return None,
         };
         Some(self.since + wait).max(self.changed_at.map(|at| at + wait.max(rest)))

@@ -328,12 +328,17 @@ impl Transition {
         }
         let is_in_progress = self.view.planned_next().is_some();
         let is_repeated = self.epoch_to_advance == Some(self.view.id().epoch);
+        // K10: the view that has taken the next epoch may have kept the plans valid.
+        let are_plans_valid = self.epoch_to_advance >= Some(self.view.plans_since());
         let repeat = || self.view.repeated_in(self.view.id().epoch + 1).map(propose);
         let step = match &self.goal {
             Goal::Keep if is_repeated && self.view.next().is_none() => repeat(),
             Goal::Keep if is_in_progress => Ok(Action::Done),
             Goal::Keep => self.automatic_step(now),
-            Goal::Abort if is_in_progress || is_repeated => repeat(),
+            Goal::Abort if are_plans_valid && self.view.is_automatic_change() => {
+                self.end_joint_phase(now)
+            }
+            Goal::Abort if is_in_progress || are_plans_valid => repeat(),
             Goal::Abort => Ok(self.check_adoption()),
             Goal::Reach { to, .. } => match self.view.planned_next() {
                 Some(next) if next == to => self.end_joint_phase(now),
@@ -1536,6 +1541,24 @@ mod tests {
         assert_same(&script.proposes(), &stable(6, &OLD));
         script.moves_to(stable(6, &OLD));
         script.serve(&OLD);
+        script.is_done();
+    }
+
+    #[test]
+    fn plans_are_outdated_after_a_failover_that_was_decided_first() {
+        let view = View::stable(4, topology(&OLD).with_failover(true), &nonces(&OLD)).unwrap();
+        let failover = view.with_change(view.topology(), ["c".into()].into(), &view.nonces());
+        let mut script =
+            Script::with(Transition::new(Goal::Abort, Arc::new(view)).with_plans_outdated());
+        script.moves_to(failover.unwrap());
+        script.serve(&["a", "b"]);
+        script.waits(script.now, TTL + LEASE, WaitReason::Leases);
+        for plans_since in [4, 7] {
+            let next = script.proposes();
+            assert_eq!((next.plans_since(), next.out().len()), (plans_since, 1));
+            script.moves_to(next);
+            script.serve(&["a", "b"]);
+        }
         script.is_done();
     }
 

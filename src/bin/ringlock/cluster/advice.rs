@@ -280,23 +280,34 @@ impl ClusterSnapshot<'_> {
             let names = returning.join(" ");
             advice.run(format!("ringlock readmit {names} --wait"), READMITS);
         }
-        let has_misplaced_keys = view.is_automatic_change()
-            || view
-                .members()
-                .any(|it| advice.lost.contains(&it.name) != view.out().contains(&it.name));
-        if view.topology().failover()
-            && view.planned_next().is_none()
-            && has_misplaced_keys
-            && returning.is_empty()
-        {
-            advice.run(
-                READMIT,
-                "completes the automatic failover or return, as a running router does; it exits with 4 while a node is down",
-            );
+        if view.topology().failover() && view.planned_next().is_none() && returning.is_empty() {
+            self.add_failover(view, advice);
         }
         if view.planned_next().is_some() && can_finish(view, &advice.lost) {
             let effect = "finishes the change; `ringlock abort` rolls it back";
             advice.run("ringlock resume", effect);
+        }
+    }
+
+    /// Adds the command that moves the keys of a dead node away, or those of a recovered node back.
+    fn add_failover(&self, view: &View, advice: &mut Advice) {
+        let mut is_due =
+            view.is_automatic_change() || advice.lost.iter().any(|it| !view.out().contains(it));
+        for (report, (state, _)) in self.server_reports.iter().zip(self.states()) {
+            let has_recovered = state.serves() && view.target_out().contains(&report.name);
+            if has_recovered && self.other_address(report).is_some() {
+                let [name, url] =
+                    [&report.name, &report.node.server.address()].map(|it| shell_quote(it));
+                let effect = "records the move, if the node has left the cluster's address; its keys return only to that address";
+                return advice.run(
+                    format!("ringlock plan move {name} --url {url} --out plan.json"),
+                    effect,
+                );
+            }
+            is_due |= has_recovered;
+        }
+        if is_due {
+            advice.run(READMIT, "completes the automatic failover or return, as a running router does; it exits with 4 while a node is down");
         }
     }
 
@@ -419,7 +430,8 @@ impl Advice {
             all.filter_map(|(prefix, count)| Some((prefix, choose(fewer_replicas(rest, count)?))));
         let lowered: Vec<_> = lowered.collect();
         if rest.failover() && rest.max_out() == 0 {
-            self.if_lost_edits.push("set failover = false".into());
+            self.if_lost_edits
+                .push("set failover = false (in URLs, remove it)".into());
         }
         self.if_lost_edits
             .extend(lowered.iter().map(|(prefix, count)| {

@@ -68,7 +68,7 @@ pub(crate) async fn run(
 /// Describes the effect of removing the node.
 fn describe_removal(name: &str, plan: &Plan) -> String {
     let mut text = format!(
-        "node {name} will leave the cluster; locks stay available, and held locks stay valid, as long as every node, including this one, serves and accepts writes"
+        "node {name} will leave the cluster; locks stay available, and held locks stay valid, as long as every node with keys, including this one, serves and accepts writes"
     );
     for moves in &plan.moves {
         let keys = match moves.prefix.as_str() {
@@ -77,6 +77,9 @@ fn describe_removal(name: &str, plan: &Plan) -> String {
         };
         let share = moves.sets * 100.0;
         text += &format!("\n{share:.1} % of {keys} move to other nodes");
+        if plan.from.failover() {
+            text += ", unless they have failed over already";
+        }
     }
     if plan.from.failover() != plan.to.failover() {
         text += "\nwarning: automatic failover is turned off, because it needs three nodes: remove the setting from each configuration along with the node";

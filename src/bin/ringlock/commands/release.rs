@@ -116,10 +116,8 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let key = Key::new(options.key.as_bytes()).map_err(ringlock::Error::from)?;
-    let key = match options.slot {
-        Some(number) => key.permit(Permit::Number(number)),
-        None => key,
-    };
+    let permit = options.slot.map(|it| key.permit(Permit::Number(it)));
+    let key = permit.unwrap_or(key);
     let cluster = Cluster::new(config)?;
     let inspect =
         async || snapshot_at_rest(&cluster, config, options.force.then_some(&key), output).await;
