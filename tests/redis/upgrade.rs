@@ -513,7 +513,7 @@ fn upgrade(servers: &[RedisServer]) -> ViewId {
         .replacen("\"epoch\":1", "\"epoch\":2", 1);
     let document = document.replacen(
         "{\"ringlock\":1",
-        "{\"shards\":{\"a\":[1]},\"ringlock\":4",
+        "{\"shards\":{\"a\":[1]},\"ringlock\":5",
         1,
     );
     let id = ViewId {
@@ -544,7 +544,7 @@ async fn a_view_of_a_later_version_is_reported_by_its_format_version() {
             .await
             .expect_err("the nodes serve another view");
         assert!(!error.is_contention(), "{error}");
-        if format!("{error:#}").contains("format version 4") {
+        if format!("{error:#}").contains("format version 5") {
             assert!(format!("{error:#}").contains("upgrade"), "{error}");
             break;
         }
@@ -568,7 +568,7 @@ async fn a_view_of_a_later_version_is_reported_by_its_format_version() {
         .expect_err("it cannot read the view");
     let text = format!("{error:#}");
     assert!(
-        text.contains("format version 4") && text.contains("format version 3"),
+        text.contains("format version 5") && text.contains("format version 4"),
         "{text}"
     );
 }
@@ -576,10 +576,10 @@ async fn a_view_of_a_later_version_is_reported_by_its_format_version() {
 #[test]
 fn a_plan_of_a_later_version_is_reported_by_its_format_version() {
     let text =
-        recorded("plan.json").replacen("\"ringlock_plan\": 1", "\"ringlock_plan\": 4, \"x\": 1", 1);
+        recorded("plan.json").replacen("\"ringlock_plan\": 1", "\"ringlock_plan\": 5, \"x\": 1", 1);
     let error = Plan::from_json(&text).unwrap_err().to_string();
     assert!(
-        error.contains("format version 4") && error.contains("make a new plan"),
+        error.contains("format version 5") && error.contains("make a new plan"),
         "{error}"
     );
 }

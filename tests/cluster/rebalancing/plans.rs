@@ -203,7 +203,7 @@ async fn a_plan_as_text() {
     let error = Plan::read(&b"from view  1:ab"[..]).unwrap_err().to_string();
     assert!(error.contains("--json"), "{error}");
     for (from, to) in [
-        ("\"ringlock_plan\": 2", "\"ringlock_plan\": 4"),
+        ("\"ringlock_plan\": 2", "\"ringlock_plan\": 5"),
         ("\"ringlock_plan\"", "\"plan\""),
         ("\"moves\": [", "\"extra\": 1, \"moves\": ["),
         (&own_parent, "\"parent\": \"x:"),

@@ -875,9 +875,9 @@ mod tests {
     fn a_document_of_another_format_is_reported_by_its_format_version() {
         let view = stable(&["a", "b", "c"], 1).unwrap();
         for (part, other) in [
-            ("\"ringlock\":1", "\"ringlock\":4"),
-            ("\"ringlock\":1", "\"ringlock\":4,\"quorums\":{\"a\":[1]}"),
-            ("{\"ringlock\":1", "{\"shards\":null,\"ringlock\":4"),
+            ("\"ringlock\":1", "\"ringlock\":5"),
+            ("\"ringlock\":1", "\"ringlock\":5,\"quorums\":{\"a\":[1]}"),
+            ("{\"ringlock\":1", "{\"shards\":null,\"ringlock\":5"),
         ] {
             let text = view.document().replacen(part, other, 1);
             let id = ViewId {
@@ -889,7 +889,7 @@ mod tests {
                 matches!(
                     refused,
                     TopologyError::Form {
-                        form: 4,
+                        form: 5,
                         known: DOCUMENT_VERSION,
                         ..
                     }

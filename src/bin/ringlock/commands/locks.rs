@@ -151,7 +151,20 @@ pub(crate) async fn run(
         }
     }
     if let Some(view) = &snapshot.view {
-        skipped.retain(|it| !view.has_no_keys_on(&it.node));
+        let has_left = |name: &str, key: &Key| {
+            view.out().contains(name)
+                && view
+                    .index_of(name)
+                    .and_then(|it| view.place(key).voter(it))
+                    .is_none()
+        };
+        let key = options.key.as_ref().and(keys.first());
+        skipped.retain(|it| {
+            !key.map_or_else(
+                || view.has_no_keys_on(&it.node),
+                |key| has_left(&it.node, key),
+            )
+        });
     }
     let no_locks = found.no_locks.iter().map(|(key, index)| NoLock {
         key: KeyText::new(key.as_bytes()),
