@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! cargo bench --bench modes               # everything, about an hour
-//! cargo bench --bench modes -- --quick    # about three minutes
+//! cargo bench --bench modes -- --quick    # about five minutes
 //! cargo bench --bench modes -- --help
 //! ```
 //!

@@ -114,9 +114,7 @@ fn bench(
         .and_then(|()| tempfile::tempfile_in(&options.out))
         .map_err(unwritable)?;
     if effort == Effort::Full && options.only.is_empty() {
-        eprintln!(
-            "All scenes take about an hour. --quick compares the two modes in three minutes."
-        );
+        eprintln!("All scenes take about an hour. --quick compares the two modes in five minutes.");
     }
     let keys = options.keys.unwrap_or(effort.keys());
     let mut stage = Stage::new(config, options.delay, keys, options.hot_share)?;
@@ -137,7 +135,10 @@ fn bench(
     if is_json {
         println!("{}", report.json()?);
     } else {
-        print!("{}", report.text(options.quick && options.only.is_empty()));
+        print!(
+            "{}",
+            report.text(options.quick && options.only.iter().all(|it| it.name == "rate"))
+        );
         println!("report: {}", options.out.join("report.html").display());
     }
     let faults = &report.faults;

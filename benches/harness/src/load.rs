@@ -158,6 +158,8 @@ pub struct Sample {
 pub struct Turn {
     /// The pairs that succeeded.
     pub samples: Vec<Sample>,
+    /// The key of each sample, if the contender records it.
+    pub(crate) keys: Vec<u32>,
     /// The number of untimed pairs that succeeded before all tasks were running.
     pub prepared: u64,
     /// The number of pairs that failed.
@@ -219,6 +221,12 @@ impl Turn {
     /// Counts the pairs of `history`; the recorded part began at `begin`.
     fn count(&mut self, history: &[Grant], begin: u64) {
         self.begin = begin;
+        self.keys.extend(
+            history
+                .iter()
+                .filter(|it| it.done >= begin)
+                .map(|it| it.key),
+        );
         for grant in history {
             match grant.done.checked_sub(begin) {
                 // Include pairs that started earlier, or the longest waits would be lost.

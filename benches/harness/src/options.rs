@@ -31,7 +31,7 @@ const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
     /// Use these nodes instead of starting local servers. The benchmark writes only keys of its
-    /// own, and deletes them afterwards. It loads the servers fully, which slows their other clients.
+    /// own, and deletes them afterwards. Except with `--only rate`, it loads the servers fully.
     #[arg(long, value_name = "URL,URL,…", help_heading = SERVERS)]
     nodes: Vec<String>,
 
@@ -39,7 +39,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", conflicts_with = "nodes", help_heading = SERVERS)]
     config: Option<PathBuf>,
 
-    /// Compare only sharded and quorum mode, in about three minutes. All scenes take about an hour.
+    /// Compare only sharded and quorum mode, in about five minutes. All scenes take about an hour.
     #[arg(long)]
     pub(crate) quick: bool,
 
@@ -260,7 +260,12 @@ impl Options {
             return Err("each router needs a task: raise --tasks or lower --routers".into());
         }
         let is_set = self.replicas.is_some() || self.routers.is_some() || self.zipf.is_some();
-        if is_set && self.scenes().iter().all(|scene| scene.name != "overview") {
+        if is_set
+            && self
+                .scenes()
+                .iter()
+                .all(|scene| !matches!(scene.name, "overview" | "rate"))
+        {
             return Err(
                 "--replicas, --routers and --zipf need the scene overview: add it to --only".into(),
             );

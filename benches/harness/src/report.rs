@@ -19,7 +19,6 @@ use super::contenders::POLICY;
 use super::control::Control;
 use super::rounds::{Measurement, Plan};
 use crate::Fault;
-use crate::steady::MIN_RATE_SHARE;
 use comparison::Comparison;
 use machine::Machine;
 use scale::Scale;
@@ -76,16 +75,24 @@ pub(crate) struct HandOff {
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Timeline {
     pub(crate) name: String,
-    /// Arrivals per second.
+    /// The pairs per second that the holds allow.
     pub(crate) rate: f64,
     pub(crate) dies_s: f64,
     pub(crate) before_per_s: f64,
     pub(crate) after_per_s: f64,
+    /// The longest time in which no key at all was released.
     pub(crate) longest_gap_ms: f64,
+    /// The share of the keys that paused, from 0 to 1.
+    pub(crate) paused_share: f64,
+    pub(crate) longest_pause_s: f64,
+    /// Whether every pause ended before the run did.
+    pub(crate) has_recovered: bool,
     pub(crate) failures: u64,
     pub(crate) first_failure: Option<String>,
     /// Seconds, and pairs per second.
     pub(crate) points: Vec<(f64, f64)>,
+    /// Seconds, and the share of the keys that were not paused.
+    pub(crate) available: Vec<(f64, f64)>,
 }
 
 /// A contender's results while servers restarted without their data.
@@ -191,7 +198,7 @@ impl Report {
         let overloaded = self
             .timelines
             .iter()
-            .filter(|timeline| timeline.before_per_s < MIN_RATE_SHARE * timeline.rate)
+            .filter(|timeline| timeline.before_per_s < timeline.rate / 2.0)
             .map(|timeline| {
                 format!(
                     "loss: {} was overloaded before the node was killed, so its row is invalid",
@@ -232,6 +239,11 @@ impl Report {
         }
         text.extend(table::comparisons(self).iter().map(Table::to_string));
         text.extend(modes.iter().map(|modes| format!("\n{}\n", modes.answer)));
+        text.extend(
+            overview::verdicts(self)
+                .iter()
+                .map(|verdict| format!("{verdict}\n")),
+        );
         let notes = self
             .notes
             .iter()

@@ -1,5 +1,5 @@
 //! Interleaves contenders in rounds. A shared machine's speed varies from second to second,
-//! so only adjacent measurements are comparable. Every ratio is the median of the per-round ratios.
+//! so only adjacent measurements are comparable.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -44,12 +44,18 @@ pub(crate) struct Scene {
 pub(crate) type SceneFuture<'r> = Pin<Box<dyn Future<Output = Result<(), Fault>> + 'r>>;
 
 /// All scenes, in execution order.
-const SCENES: [Scene; 24] = [
+const SCENES: [Scene; 25] = [
     Scene {
         name: "overview",
         help: "Your workload in sharded and quorum mode, beside rslock",
         is_default: true,
         play: |run| Box::pin(overview::overview(run)),
+    },
+    Scene {
+        name: "rate",
+        help: "Like overview, but never faster than --rate; runs only when named",
+        is_default: false,
+        play: |run| Box::pin(overview::rate(run)),
     },
     Scene {
         name: "scale",

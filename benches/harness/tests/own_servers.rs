@@ -107,6 +107,30 @@ fn a_workload_runs_on_a_configured_cluster_with_tls_and_leaves_no_key_or_secret(
 }
 
 #[test]
+fn a_fixed_rate_is_never_exceeded_and_gets_a_verdict() {
+    let (folder, server) = (tempdir().unwrap(), RedisServer::start());
+    let arguments = format!(
+        "--nodes {} --only rate --rate 20 --rounds 1 --turn 1s",
+        server.admin_url()
+    );
+    let (code, shown) = run(bench(folder.path(), &arguments));
+    assert!(
+        code == 0 && shown.contains("At 20 locks/s, ringlock sharded "),
+        "{shown}"
+    );
+    // Two contenders take 25 locks each. An identity check may add a SET to each of ringlock's requests.
+    assert!((25..150).contains(&server.call_count("set")));
+    let (_, shown) = run(bench(
+        folder.path(),
+        &format!("{arguments} --hot-share 1 --hold 100ms"),
+    ));
+    assert!(
+        shown.contains("ringlock sharded does not keep up"),
+        "{shown}"
+    );
+}
+
+#[test]
 fn an_interrupted_run_leaves_no_key() {
     let (folder, server) = (tempdir().unwrap(), RedisServer::start());
     let mut command = bench(

@@ -1,7 +1,6 @@
 //! ringlock itself.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use ringlock::{Config, Error, Guard, Init, OnMismatch, Released, Router};
 
@@ -44,21 +43,7 @@ impl Routed {
         namespace: &str,
         keys: &Arc<KeySpace>,
     ) -> Result<Self, Fault> {
-        Self::connect_with(deployment, replicas, namespace, keys, None).await
-    }
-
-    /// Like [`Self::connect`], with acquires that time out after `wait`.
-    pub(crate) async fn connect_with(
-        deployment: &Deployment,
-        replicas: usize,
-        namespace: &str,
-        keys: &Arc<KeySpace>,
-        wait: Option<Duration>,
-    ) -> Result<Self, Fault> {
-        let change = |config: &mut Config| {
-            config.router.replicas = replicas;
-            config.router.wait = wait.unwrap_or(config.router.wait);
-        };
+        let change = |config: &mut Config| config.router.replicas = replicas;
         Self::configured(deployment, namespace, keys, change).await
     }
 

@@ -14,7 +14,7 @@ pub(super) const TOO_WIDE: &str =
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Comparison {
     pub(crate) what: String,
-    /// The median of the rounds, or `None` if no round has a value.
+    /// The median of the rounds unless it was [set](Self::with_figure), or `None` if no round has a value.
     pub(crate) figure: Option<f64>,
     pub(crate) interval: Option<Interval>,
     pub(crate) is_too_wide: bool,
@@ -55,6 +55,12 @@ impl Comparison {
             rounds: known,
             note: note.into(),
         }
+    }
+
+    /// Sets the result to the ratio of two figures that a table shows, so that the two agree.
+    pub(crate) fn with_figure(mut self, figure: f64) -> Self {
+        self.figure = self.figure.and(Some(figure));
+        self
     }
 
     pub(crate) fn figure_text(&self) -> String {

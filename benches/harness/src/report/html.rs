@@ -123,6 +123,9 @@ fn scale(report: &Report, page: &mut String) -> std::fmt::Result {
 
 /// Sharded and quorum mode.
 fn modes(report: &Report, page: &mut String) -> std::fmt::Result {
+    for verdict in overview::verdicts(report) {
+        writeln!(page, "<p class=\"answer\">{}</p>", escaped(&verdict))?;
+    }
     let Some(modes) = modes::compared(report) else {
         return Ok(());
     };

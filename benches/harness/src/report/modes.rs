@@ -54,7 +54,7 @@ pub(super) fn compared(report: &Report) -> Option<Modes> {
     let figures = [sharded, quorum].map(|it| short(it.pairs_per_s));
     let answer = format!(
         "Sharded mode has {} times the throughput of a quorum of {replicas}, but a node's keys stop \
-         with it.\nChoose the quorum if every key must stay available: it tolerates the loss of {} \
+         with it, until it returns or they fail over.\nChoose the quorum if every key must stay available: it tolerates the loss of {} \
          of its nodes.",
         ratio(sharded, quorum).figure_text(),
         (replicas - 1) / 2,
@@ -75,6 +75,7 @@ pub(super) fn compared(report: &Report) -> Option<Modes> {
 
 fn ratio(sharded: &Measurement, quorum: &Measurement) -> Comparison {
     Comparison::higher_is_better("", ratios(&sharded.throughput(), &quorum.throughput()), "")
+        .with_figure(sharded.pairs_per_s / quorum.pairs_per_s)
 }
 
 fn row(sharded: &Measurement, quorum: &Measurement) -> Row {

@@ -3,6 +3,7 @@
 use super::table::{Row, Table, maybe};
 use super::{Report, short, span};
 use crate::rounds::Measurement;
+use crate::run::mode_name;
 
 /// The names under which the scene records its measurements.
 pub(crate) const FULL_SPEED: &str = "full speed";
@@ -18,6 +19,38 @@ pub(super) fn tables(report: &Report) -> Vec<Table> {
         .chunk_by(is_same_load)
         .filter_map(table)
         .collect()
+}
+
+/// Says of each mode at each fixed rate whether it keeps up, and at what cost.
+pub(super) fn verdicts(report: &Report) -> Vec<String> {
+    let own = report.measurements.iter().filter(|it| {
+        it.about.scene == FIXED_RATE && it.about.contender == mode_name(it.about.replicas)
+    });
+    let nodes = own.clone().map(|it| it.about.nodes).max();
+    own.filter(|it| Some(it.about.nodes) == nodes)
+        .filter_map(verdict)
+        .collect()
+}
+
+fn verdict(measured: &Measurement) -> Option<String> {
+    let (rate, mode) = (measured.rate?, &measured.about.contender);
+    if let Some(doubt) = &measured.doubt {
+        return Some(format!(
+            "At {rate} locks/s, {mode} does not keep up: it {doubt}."
+        ));
+    }
+    let [median, p99] = [measured.acquire_p50_us, measured.acquire_p99_us].map(span);
+    let cost = measured
+        .server_us_per_pair
+        .map_or_else(String::new, |micros| {
+            format!(
+                ", and the servers use {}% of a core in all",
+                short(micros * rate / 1e4)
+            )
+        });
+    Some(format!(
+        "At {rate} locks/s, {mode} keeps up: calls wait {median} (p99 {p99}){cost}."
+    ))
 }
 
 fn table(measurements: &[Measurement]) -> Option<Table> {

@@ -86,14 +86,18 @@ pub(super) fn latency(report: &Report, scene: &str, tasks: usize) -> Result<Opti
     draw(lines, &axes, Some(1.0))
 }
 
-/// Pairs per second while a node dies.
+/// Plots the share of the keys that can be locked while a node dies.
 pub(super) fn loss(timelines: &[Timeline]) -> Result<Option<Plot>, Fault> {
     let Some(first) = timelines.first() else {
         return Ok(None);
     };
     let of = |timeline: &Timeline| Line {
         name: timeline.name.clone(),
-        points: timeline.points.clone(),
+        points: timeline
+            .available
+            .iter()
+            .map(|&(at, share)| (at, 100.0 * share))
+            .collect(),
         intervals: Vec::new(),
     };
     let lines: Vec<Line> = timelines.iter().map(of).collect();
@@ -103,7 +107,7 @@ pub(super) fn loss(timelines: &[Timeline]) -> Result<Option<Plot>, Fault> {
     {
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         let mut chart = chart(&area, 0.0..end, 0.0..highest)?;
-        mesh(&mut chart, ("seconds", short), "pairs per second")?;
+        mesh(&mut chart, ("seconds", short), "% of keys available")?;
         let death = [(first.dies_s, 0.0), (first.dies_s, highest)];
         chart.draw_series(LineSeries::new(death, BLACK.mix(0.5)))?;
         draw_lines(&mut chart, &lines)?;

@@ -137,7 +137,7 @@ impl Scale {
                     point.busiest_share.recip(),
                     TOLERANCE * 100.0
                 ),
-            ),
+            ).with_figure(point.pairs_per_s / baseline.pairs_per_s),
             Some(defect) => Comparison::higher_is_better(what, Vec::new(), defect),
         }
     }

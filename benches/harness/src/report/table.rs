@@ -161,10 +161,12 @@ pub(super) fn timelines(report: &Report) -> Table {
     let row = |it: &Timeline| {
         let cells = [
             it.name.clone(),
-            short(it.rate),
-            short(it.before_per_s),
-            short(it.after_per_s),
-            span(it.longest_gap_ms * 1e3),
+            format!("{:.0}%", 100.0 * it.paused_share),
+            match it.longest_pause_s {
+                _ if !it.has_recovered => "to the end".into(),
+                0.0 => "–".into(),
+                pause => span(pause * 1e6),
+            },
             it.failures.to_string(),
         ];
         // Failures are expected here.
@@ -174,8 +176,8 @@ pub(super) fn timelines(report: &Report) -> Table {
         }
     };
     Table {
-        title: "One of five local nodes is killed".into(),
-        header: "mode, arrivals/s, locks/s before, after, longest pause of all keys, failed",
+        title: "One of five local nodes dies (max_ttl 10s, view_lease 3s; at the defaults a failover takes 45 s)".into(),
+        header: "mode, keys that paused, longest pause, failed calls",
         left: 1,
         rows: report.timelines.iter().map(row).collect(),
     }
@@ -235,7 +237,7 @@ pub(super) fn comparisons(report: &Report) -> Option<Table> {
     };
     let rows: Vec<Row> = report.comparisons.iter().map(row).collect();
     (!rows.is_empty()).then(|| Table {
-        title: "Comparisons (the median of each round's result)".into(),
+        title: "Comparisons".into(),
         header: "measure, result, interval, better",
         left: 1,
         rows,

@@ -14,7 +14,7 @@ use crate::peers::Site;
 use crate::report::comparison::Comparison;
 use crate::report::overview::{FIXED_RATE, FULL_SPEED};
 use crate::resources::raise_open_file_limit;
-use crate::rounds::{Entry, MeasurementId, Plan};
+use crate::rounds::{Entry, Figure, MeasurementId, Plan};
 use crate::run::{Run, mode_name, tasks_of};
 use crate::statistics::{median, ratios};
 use crate::steady;
@@ -32,9 +32,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Named = (MeasurementId, Arc<dyn Contender>);
 
-pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
+/// Only the fixed rate, which spares servers that have other work.
+pub(crate) async fn rate(run: &mut Run<'_>) -> Result<(), Fault> {
+    let contenders = prepare(run).await?;
+    at_fixed_rates(run, &contenders, DEFAULT_RATE).await
+}
+
+async fn prepare(run: &mut Run<'_>) -> Result<Vec<Named>, Fault> {
     let nodes = run.stage.nodes.len();
-    let quorum = run.workload.quorum(nodes);
     if run.stage.owns_servers() {
         run.note(
             "Local nodes share this machine's cores, so only CPU-limited ones show scale-out.",
@@ -48,8 +53,12 @@ pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
     let sockets = (256 + 10 * run.workload.routers * nodes) as u64;
     raise_open_file_limit(sockets)
         .map_err(|error| format!("the routers need {sockets} open files: {error}"))?;
-    let contenders = contenders(run, quorum).await?;
+    contenders(run, run.workload.quorum(nodes)).await
+}
 
+pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
+    let (nodes, contenders) = (run.stage.nodes.len(), prepare(run).await?);
+    let quorum = run.workload.quorum(nodes);
     let mut slowest = f64::INFINITY;
     let mut bottleneck = None;
     let tasks = run.workload.tasks.clone();
@@ -78,13 +87,27 @@ pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
 
     run.report.notes.extend(bottleneck.map(Into::into));
 
+    at_fixed_rates(run, &contenders, DEFAULT_RATE.min(slowest / 2.0).ceil()).await?;
+    for replicas in [1].into_iter().chain(quorum) {
+        exclusion::test(run, OVERVIEW, &run.stage.deployment(nodes), replicas).await?;
+    }
+    Ok(())
+}
+
+async fn at_fixed_rates(
+    run: &mut Run<'_>,
+    contenders: &[Named],
+    default: f64,
+) -> Result<(), Fault> {
     let mut rates = run.workload.rates.clone();
     if rates.is_empty() {
-        rates.push(DEFAULT_RATE.min(slowest / 2.0).ceil());
+        rates.push(default);
     }
     for rate in rates {
         let in_flight = (rate * (run.hold + OPEN_LATENCY).as_secs_f64()).ceil() as usize;
-        let tasks = tasks
+        let tasks = run
+            .workload
+            .tasks
             .iter()
             .copied()
             .fold(in_flight.min(MAX_OPEN_TASKS), usize::max);
@@ -92,21 +115,53 @@ pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
             pace: Pace::Open(rate),
             ..run.load(tasks)
         };
-        let mut entries = entries(run, &contenders, FIXED_RATE, load)?;
-        run.compete(
-            Plan {
-                rounds: run.plan.rounds.div_ceil(5),
-                ..run.plan
-            },
-            &mut entries,
-        )
-        .await?;
-    }
-
-    for replicas in [1].into_iter().chain(quorum) {
-        exclusion::test(run, OVERVIEW, &run.stage.deployment(nodes), replicas).await?;
+        let mut entries = entries(run, contenders, FIXED_RATE, load)?;
+        let rounds = run.plan.rounds / 2 + 1;
+        run.compete(Plan { rounds, ..run.plan }, &mut entries)
+            .await?;
+        compare_costs(run, &entries, rate);
     }
     Ok(())
+}
+
+/// Compares the wait and the server cost with rslock's. A low rate leaves nothing to batch.
+fn compare_costs(run: &mut Run<'_>, entries: &[Entry], rate: f64) {
+    for peer in entries
+        .iter()
+        .filter(|it| it.about.contender == RSLOCK.name)
+    {
+        let replicas = peer.about.replicas;
+        let Some(own) = entries
+            .iter()
+            .find(|it| it.about.contender == mode_name(replicas))
+        else {
+            continue;
+        };
+        let mode = match replicas {
+            1 => "one node".into(),
+            _ => format!("quorum of {replicas}"),
+        };
+        let (ours, theirs) = (own.measurement(), peer.measurement());
+        let mut compare = |what, of: Figure, figure| {
+            let (what, rounds) = (
+                format!("{what} at {rate}/s, {mode} against rslock"),
+                ratios(&own.series(of), &peer.series(of)),
+            );
+            run.compare(Comparison::lower_is_better(what, rounds, "").with_figure(figure));
+        };
+        compare(
+            "median wait",
+            |it| it.acquire_p50_us,
+            ours.acquire_p50_us / theirs.acquire_p50_us,
+        );
+        if let Some((ours, theirs)) = ours.server_us_per_pair.zip(theirs.server_us_per_pair) {
+            compare(
+                "server CPU",
+                |it| it.server_us_per_pair.unwrap_or(f64::NAN),
+                ours / theirs,
+            );
+        }
+    }
 }
 
 fn describe(run: &Run<'_>) -> String {
@@ -246,11 +301,10 @@ fn compare(run: &mut Run<'_>, entries: &[Entry], quorum: Option<usize>, suffix: 
     for (what, own, other) in pairs {
         if let Some((own, other)) = own.zip(other) {
             let rounds = ratios(&own.throughput(), &other.throughput());
-            run.compare(Comparison::higher_is_better(
-                format!("throughput, {what}{suffix}"),
-                rounds,
-                "",
-            ));
+            run.compare(
+                Comparison::higher_is_better(format!("throughput, {what}{suffix}"), rounds, "")
+                    .with_figure(median(&own.throughput()) / median(&other.throughput())),
+            );
         }
     }
 }

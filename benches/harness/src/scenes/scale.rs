@@ -103,7 +103,7 @@ async fn measure(
 ) -> Result<Scale, Fault> {
     let (mut entries, mut clusters) = (Vec::new(), Vec::new());
     for replicas in nodes.modes(run) {
-        for size in nodes.sizes(run, replicas) {
+        for size in nodes.sizes(replicas) {
             let (parts, name) = match size {
                 1 => (
                     nodes.deployment.split(),
@@ -182,7 +182,7 @@ async fn derive(run: &mut Run<'_>, nodes: &Nodes) -> Result<Scale, Fault> {
         // Every server of the smallest cluster takes part in every lock. Zero makes the point invalid.
         let capacity = |micros: f64| server_cpu * 1e6 / (micros / replicas as f64);
         let per_server = entry.series(|round| round.server_us_per_pair.map_or(0.0, capacity));
-        for size in nodes.sizes(run, replicas) {
+        for size in nodes.sizes(replicas) {
             let share = busiest_share(
                 &nodes
                     .connect(run, &nodes.deployment.slice(0..size), replicas)
@@ -275,10 +275,9 @@ impl Nodes {
     }
 
     /// Returns the cluster sizes to plot for one mode.
-    fn sizes(&self, run: &Run<'_>, replicas: usize) -> Vec<usize> {
-        let sizes: &[usize] = if run.is_full { &[1, 3, 5] } else { &[1] };
+    fn sizes(&self, replicas: usize) -> Vec<usize> {
         let largest = self.deployment.len();
-        let smaller = (replicas..largest).filter(|size| sizes.contains(size));
+        let smaller = (replicas..largest).filter(|size| [1, 2, 3, 5].contains(size));
         smaller.chain([largest]).collect()
     }
 
