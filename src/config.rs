@@ -23,6 +23,7 @@ mod duration;
 pub(crate) mod environment;
 mod error;
 mod file;
+pub(crate) mod limits;
 mod node;
 #[cfg(feature = "redis")]
 pub(crate) mod node_url;
@@ -458,6 +459,7 @@ impl Config {
 
     /// Validates the configuration, and returns a view of its nodes that no server serves.
     pub(crate) fn checked_view(&self) -> Result<View, ConfigError> {
+        limits::check_config(self)?;
         self.check_settings()?;
         // Labels are left untrimmed, so that a cluster that was created with such labels keeps working.
         let mut topology = self.topology(|_| String::new());

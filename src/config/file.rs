@@ -13,13 +13,13 @@ use serde::Deserialize;
 use toml::de::{DeArray, DeTable, DeValue, Deserializer};
 
 use crate::config::origin::Origin;
-use crate::config::{Config, ConfigError, text_file};
+use crate::config::{Config, ConfigError, limits, text_file};
 
 /// The sections that a file may have several times.
 const LISTS: [&str; 4] = ["node", "override", "permits", "retain"];
 
 impl Config {
-    /// Reads a TOML file, in UTF-8 or UTF-16, of at most 16 MiB.
+    /// Reads a TOML file, in UTF-8 or UTF-16, of at most 2 MiB.
     ///
     /// A router rereads the file to find the credentials of a node that joins the cluster later.
     ///
@@ -27,8 +27,7 @@ impl Config {
     /// [`ConfigError`] with the file, the line and the problem there.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let path = path.as_ref();
-        let text =
-            File::open(path).and_then(|file| text_file::read(file, text_file::MAX_FILE_SIZE));
+        let text = File::open(path).and_then(|file| text_file::read(file, limits::MAX_FILE_SIZE));
         let text = text.map_err(|error| ConfigError::File {
             path: path.into(),
             error: Arc::new(error),
@@ -50,10 +49,19 @@ impl FromStr for Config {
     type Err = ConfigError;
 
     fn from_str(text: &str) -> Result<Self, ConfigError> {
+        if text.len() as u64 > limits::MAX_FILE_SIZE {
+            return Err(ConfigError::Setting {
+                setting: "the size of the configuration",
+                value: format!("{} bytes", text.len()),
+                remedy: "must be at most 2 MiB",
+            });
+        }
         let mut file = DeTable::parse(text).map_err(|error| advice::on_syntax(text, &error))?;
         LISTS.iter().for_each(|name| list(file.get_mut(), name));
         let read = Self::deserialize(Deserializer::from(file));
-        read.map_err(|error| advice::on_setting(text, &error))
+        let config = read.map_err(|error| advice::on_setting(text, &error))?;
+        limits::check_config(&config)?;
+        Ok(config)
     }
 }
 

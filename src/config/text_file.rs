@@ -3,7 +3,7 @@
 
 use std::io::{self, ErrorKind, Read};
 
-/// The maximum size of a configuration or plan file, enough for tens of thousands of nodes.
+/// The maximum size of a plan file.
 pub(crate) const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// Reads all of `source`, which may have at most `longest` bytes.

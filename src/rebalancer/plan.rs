@@ -9,7 +9,7 @@ use ringlock_ring::{ReplicaSets, RingDiff, fraction};
 use serde::{Deserialize, Serialize};
 
 use super::RebalanceError;
-use crate::config::{ConfigError, OnDataLoss, check_duration_range, text_file};
+use crate::config::{ConfigError, OnDataLoss, check_duration_range, limits, text_file};
 use crate::proto::escape::for_display;
 use crate::proto::lease::Key;
 use crate::proto::membership::topology::{Node, PermitLimit, Topology, TopologyError};
@@ -96,6 +96,7 @@ impl Plan {
         if from == to {
             return Err(RebalanceError::NothingToDo);
         }
+        limits::check_growth(&from, &to)?;
         to.check_labels(Some(&from)).map_err(ConfigError::from)?;
         Ok(Self {
             ringlock_plan: from.form().max(to.form()),
@@ -256,12 +257,11 @@ pub(super) fn moves(from: &Topology, to: &Topology) -> Result<Vec<Moves>, Topolo
         .chain(from.overrides.iter().map(|known| known.prefix.as_str()))
         .chain(to.overrides.iter().map(|known| known.prefix.as_str()))
         .collect();
-    let of_prefix = |prefix: &&str| {
-        let (old, new) = (from.replicas_of(prefix), to.replicas_of(prefix));
+    let between = |(old, new)| -> Result<Moves, TopologyError> {
         let sets: [ReplicaSets; 2] = [from.replica_sets(old)?, to.replica_sets(new)?];
         let diff = RingDiff::between(&sets[0], &sets[1])?;
         Ok(Moves {
-            prefix: (*prefix).into(),
+            prefix: String::new(),
             replicas: (old, new),
             owners: share(diff.owner_width()),
             owners_minimum: share(diff.owner_minimum()),
@@ -278,7 +278,20 @@ pub(super) fn moves(from: &Topology, to: &Topology) -> Result<Vec<Moves>, Topolo
                 .collect(),
         })
     };
-    prefixes.iter().map(of_prefix).collect()
+    // Thousands of prefixes have only a few replica counts, and each comparison builds two rings.
+    let mut known = BTreeMap::new();
+    let of_prefix = |prefix: &str| {
+        let counts = (from.replicas_of(prefix), to.replicas_of(prefix));
+        let moves = known
+            .entry(counts)
+            .or_insert_with(|| between(counts))
+            .clone()?;
+        Ok(Moves {
+            prefix: prefix.into(),
+            ..moves
+        })
+    };
+    prefixes.into_iter().map(of_prefix).collect()
 }
 
 /// Returns the permit limits that are lower in `to` than in `from`.

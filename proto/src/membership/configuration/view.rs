@@ -897,7 +897,7 @@ mod tests {
                 "{refused}"
             );
             assert!(
-                refused.to_string().contains("format version 4"),
+                refused.to_string().contains("format version 5"),
                 "{refused}"
             );
         }
