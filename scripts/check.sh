@@ -34,7 +34,7 @@ run_tests() {
 
   say "tests as the least-privilege user"
   # scripts/nightly.sh runs more of them.
-  RINGLOCK_TEST_USER=least "${nextest[@]}" --test api -- locking::exclusion::
+  RINGLOCK_TEST_USER=least "${nextest[@]}" --test api -- locking::exclusion:: locking::leases:: waiting::wakeups::
 }
 
 if [ "${1:-}" = tests ]; then
@@ -77,7 +77,7 @@ scripts/platforms.sh windows
 
 say "scripts"
 command -v shellcheck >/dev/null || install_package shellcheck ShellCheck shellcheck shellcheck
-shellcheck --external-sources scripts/compare.sh
+shellcheck --external-sources scripts/compare.sh scripts/filters.sh scripts/nightly.sh
 
 say "alert rules"
 command -v promtool >/dev/null ||

@@ -14,7 +14,9 @@ model=(cargo test --quiet --release --package ringlock-model --)
 rows=$(mktemp)
 trap 'rm -f "$rows"' EXIT
 
-mutants=$("${model[@]}" --list "$@" | grep -c '^mutants::' || true)
+"${model[@]}" --list "$@" >"$rows"
+grep -q ': test$' "$rows" || { echo "no scenario or mutant matches $*" >&2; exit 1; }
+mutants=$(grep -c '^mutants::' "$rows" || true)
 result=0
 "${model[@]}" --include-ignored --nocapture --test-threads 1 "$@" \
   | grep --line-buffered -E ' states +[0-9.]+ s$|survives in|caught: |^test result' | tee "$rows" || result=$?

@@ -1,68 +1,153 @@
 #!/usr/bin/env bash
-# What takes too long for every change: the wide model, more seeds of the simulation,
-# all repetitions of the tests on servers, the calls of the API by routers with the least
-# rights, the specification in TLA+, all benches in test mode (each checks its
-# own results), the instructions of a pair, whether exporters for the newest `metrics` see
-# ours, whether the fuzz targets compile, the ways to install that build everything,
-# applications with each TLS feature, the build for macOS, a lock under Wine,
-# 200 seeds of the recovery property, and ten minutes of each torture preset.
+# The checks that take too long for every change, in named stages. A failure does not stop the later
+# stages, and the run ends with each stage's result and time.
 #
-#   scripts/nightly.sh [MINUTES]    minutes of each preset, 10 by default
+#   scripts/nightly.sh [MINUTES] [STAGE]...    all stages by default; MINUTES of each torture preset, or 10
+#   scripts/nightly.sh --list
+# shellcheck disable=SC2317,SC2329 # The stages are called by name.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-
-minutes=${1:-10}
 . scripts/packages.sh
+. scripts/filters.sh
+
+stages=(
+  minimum-rust features fuzz-targets metrics-version compatibility platforms installs
+  repetitions least-privilege documents object-store default-times rolling-restarts
+  benches data-loss instructions simulation recovery torture slewed-clocks deployments tla model
+)
+
+stage_minimum-rust() {
+  local version toolchain
+  version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+  toolchain=$PWD/target/tools/rust-$version
+  unpack_conda_package "rust=$version" "$toolchain"
+  export PATH="$toolchain/bin:$PATH" CARGO_TARGET_DIR=target/minimum-rust
+  rustc --version | grep "^rustc $version"
+  RUSTFLAGS="-C linker=cc" cargo check --locked --package ringlock --package ringlock-bench --all-features
+}
+
+# Each feature alone, as a user's project has it.
+stage_features() {
+  sed -n '/^\[features\]/,/^\[dep/s/^\([a-z0-9-]*\) = .*/\1/p' Cargo.toml | while read -r feature; do
+    cargo check --package ringlock --no-default-features --features "$feature" </dev/null
+  done
+}
+
+# They are no part of the workspace.
+stage_fuzz-targets() {
+  RUSTFLAGS="--cfg fuzzing" CARGO_TARGET_DIR=target/fuzz cargo check --manifest-path fuzz/Cargo.toml
+}
+
+# An exporter for a newer `metrics` than the library reports to shows nothing.
+stage_metrics-version() {
+  newest=$(cd / && cargo info metrics | sed -n 's/^version: \([0-9]*\.[0-9]*\).*/\1/p')
+  grep -q "^metrics.* = .*\"$newest\"" Cargo.toml ||
+    { echo "metrics $newest is out: src/telemetry/handles.rs must report to it too" >&2; return 1; }
+}
+
+stage_compatibility() { scripts/compatibility.sh run; }
+
+stage_platforms() { each scripts/platforms.sh -- cli macos wine; }
+
+stage_installs() { scripts/installs.sh; }
+
+stage_repetitions() {
+  export RINGLOCK_EXTENT=whole
+  cargo test --all-features --no-fail-fast --lib --test api --test cli --test cluster --test torture
+  cargo test --all-features --test redis -- --include-ignored --skip for_minutes
+  cargo test --package ringlock-ring
+  test_matching --all-features --test api -- --ignored ::
+}
+
+stage_least-privilege() {
+  export RINGLOCK_TEST_USER=least
+  test_matching --all-features --test api -- exclusion:: leases:: wakeups::
+  test_matching --all-features --test cluster -- lifecycle::
+}
+
+stage_documents() { test_matching --all-features --test documents -- --ignored ::; }
+
+# The guide's recipe. Its S3 client takes minutes to build.
+stage_object-store() {
+  RINGLOCK_MINIO=$(scripts/server.sh minio) CARGO_TARGET_DIR=target/s3 cargo test --manifest-path tests/s3/Cargo.toml
+}
+
+stage_default-times() {
+  test_matching --all-features --test cluster -- --ignored --nocapture the_events_at_the_default_times ordinary_events
+}
+
+# A busy machine uses up their time budget.
+stage_rolling-restarts() {
+  RINGLOCK_CONCURRENT_ROWS=3 test_matching --all-features --test cli -- --ignored --nocapture rolling_restarts
+}
+
+# In test mode. Each checks its own results.
+stage_benches() { cargo test --workspace --all-features --no-fail-fast --benches; }
+
+# Fails on an overlap, and if a control run finds none.
+stage_data-loss() { cargo bench --bench modes -- --only restarts --only limits --max-ttl 10s; }
+
+stage_instructions() { scripts/instructions.sh; }
+
+stage_simulation() { SIMULATION_SEEDS=5000 cargo test --release --package ringlock-proto --test simulation; }
+
+stage_recovery() {
+  TORTURE_RECOVERY_SEEDS=0..200 test_matching --all-features --test torture -- --exact --nocapture recovery
+}
+
+stage_torture() {
+  each scripts/torture.sh --minutes "$minutes" --preset -- \
+    all kills network clocks memory changes single majority rolling cluster service shards
+}
+
+stage_slewed-clocks() { each scripts/torture.sh --minutes "$minutes" --slewed --preset -- all majority rolling kills; }
+
+stage_deployments() { each with_three_seeds -- failover sentinel stale partial blackout; }
+
+stage_tla() { scripts/tla.sh; }
+
+stage_model() { scripts/model.sh; }
+
+# The seed selects the size of the cluster, and three consecutive seeds cover all sizes.
+with_three_seeds() {
+  third=$(LC_ALL=C awk -v minutes="$minutes" 'BEGIN { print (minutes < 3 ? 1 : minutes / 3) }')
+  each scripts/torture.sh --minutes "$third" --preset "$1" --seed -- \
+    "$RINGLOCK_SEED" $((RINGLOCK_SEED + 1)) $((RINGLOCK_SEED + 2))
+}
+
+# each COMMAND... -- ARGUMENT...: runs the command with each argument, also after a failure.
+each() {
+  local command=() argument failed=0
+  while [ "$1" != -- ]; do command+=("$1") && shift; done
+  for argument in "${@:2}"; do
+    "${command[@]}" "$argument" || { echo "failed: ${command[*]} $argument" >&2; failed=1; }
+  done
+  return "$failed"
+}
+
+[ "${1:-}" != --list ] || { printf '%s\n' "${stages[@]}"; exit; }
+minutes=10
+if [[ ${1:-} =~ ^[0-9.]+$ ]]; then minutes=$1 && shift; fi
+[ $# = 0 ] || stages=("$@")
+for stage in "${stages[@]}"; do
+  declare -F "stage_$stage" >/dev/null || { echo "there is no stage $stage: see --list" >&2; exit 2; }
+done
+
 install_test_programs
 # By day the seed is fixed.
 export RINGLOCK_SEED=${RINGLOCK_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}
-echo "RINGLOCK_SEED=$RINGLOCK_SEED"
+summary=$'\n'"RINGLOCK_SEED=$RINGLOCK_SEED"
+echo "$summary"
+trap 'echo "$summary"' EXIT
 
-scripts/model.sh
-SIMULATION_SEEDS=5000 cargo test --release --package ringlock-proto --test simulation
-RINGLOCK_EXTENT=whole cargo test --all-features --lib --test api --test cli --test cluster --test torture
-RINGLOCK_EXTENT=whole cargo test --all-features --test redis -- --include-ignored --skip for_minutes
-cargo test --package ringlock-ring
-cargo test --all-features --test api -- --ignored
-RINGLOCK_TEST_USER=least cargo test --all-features --test api -- exclusion:: leases:: wakeups::
-RINGLOCK_TEST_USER=least cargo test --all-features --test cluster -- lifecycle::
-# The guide's recipe for object stores. Its S3 client takes minutes to build.
-RINGLOCK_MINIO=$(scripts/server.sh minio) CARGO_TARGET_DIR=target/s3 cargo test --manifest-path tests/s3/Cargo.toml
-# Rolling restarts at the default times. A busy machine uses up their time budget.
-RINGLOCK_CONCURRENT_ROWS=3 cargo test --all-features --test cli -- --ignored --nocapture rolling_restarts
-scripts/tla.sh
-cargo test --workspace --all-features --benches
-# Fails on an overlap, and if a control run finds none.
-cargo bench --bench modes -- --only restarts --only limits --max-ttl 10s
-# Each feature alone, as a user's project has it.
-sed -n '/^\[features\]/,/^\[dep/s/^\([a-z0-9-]*\) = .*/\1/p' Cargo.toml | while read -r feature; do
-  cargo check --package ringlock --no-default-features --features "$feature" </dev/null
+# In a condition, a stage would continue after a failed command.
+set +e
+status=0
+for stage in "${stages[@]}"; do
+  printf '\n== %s\n' "$stage"
+  began=$SECONDS
+  (set -e; "stage_$stage")
+  case $? in 0) result=passed ;; *) result=FAILED status=1 ;; esac
+  summary+=$(printf '\n%-18s %-6s %6d s' "$stage" "$result" $((SECONDS - began)))
 done
-scripts/compatibility.sh run
-for check in cli macos wine; do scripts/platforms.sh "$check"; done
-cargo test --all-features --test documents -- --ignored
-scripts/installs.sh
-# An exporter for a newer `metrics` than the library reports to shows nothing.
-newest=$(cd / && cargo info metrics 2>/dev/null | sed -n 's/^version: \([0-9]*\.[0-9]*\).*/\1/p')
-if ! grep -q "^metrics = .*\"$newest\"" Cargo.toml; then
-  echo "metrics $newest is out: src/telemetry/handles.rs must report to it too" >&2
-  exit 1
-fi
-# The fuzz targets are no part of the workspace.
-RUSTFLAGS="--cfg fuzzing" CARGO_TARGET_DIR=target/fuzz cargo check --manifest-path fuzz/Cargo.toml
-TORTURE_RECOVERY_SEEDS=0..200 cargo test --all-features --test torture -- --exact recovery --nocapture
-for preset in all kills network clocks memory changes single majority rolling cluster service shards; do
-  scripts/torture.sh --minutes "$minutes" --preset "$preset"
-done
-for preset in all majority rolling kills; do
-  scripts/torture.sh --minutes "$minutes" --preset "$preset" --slewed
-done
-# The seed selects the size of the cluster, and three consecutive seeds cover all sizes.
-first=$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')
-third=$(LC_ALL=C awk -v minutes="$minutes" 'BEGIN { print (minutes < 3 ? 1 : minutes / 3) }')
-for preset in failover sentinel stale partial blackout; do
-  for seed in "$first" $((first + 1)) $((first + 2)); do
-    scripts/torture.sh --minutes "$third" --preset "$preset" --seed "$seed"
-  done
-done
-scripts/instructions.sh
+exit "$status"

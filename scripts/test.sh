@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests locking, rebalancing and the CLI on real servers. scripts/check.sh runs all other tests.
+# Tests the ring, every kind of lock, rebalancing, failover and the CLI, on real servers.
+# scripts/check.sh runs all other tests.
 #
 #   scripts/test.sh          builds and runs them
 #   scripts/test.sh quick    the same, after the format check and the lints
@@ -9,6 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/packages.sh
+. scripts/filters.sh
 
 say() { printf '\n== %s (%d s)\n' "$*" "$SECONDS"; }
 
@@ -20,17 +22,29 @@ provide_redis
 say "build"
 # Incremental compilation only slows a first build.
 export CARGO_INCREMENTAL=0
-tests=(cargo test --package ringlock --profile dev --features "cli test-util")
-"${tests[@]}" --test api --test cli --no-run
+packages=(--package ringlock --package ringlock-ring --profile dev --features "cli test-util")
+cargo test "${packages[@]}" --test golden --test edges --test api --test cli --no-run
 [ "${1:-}" != build ] || exit 0
 
 # Most tests wait for servers and clocks, so there are more threads than cores.
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-8}
 
-say "locking"
-with_signals "${tests[@]}" --test api -- locking:: waiting::calls::
+log=$(mktemp)
+trap 'rm -f "$log"' EXIT
+summary=
 
-say "rebalancing and the CLI"
-with_signals "${tests[@]}" --test cli -- membership::planning:: membership::runbook:: commands::
+# group TITLE COMMAND...: runs tests, and adds their number to the summary.
+group() {
+  say "$1"
+  "${@:2}" | tee "$log"
+  summary+=$(awk -v title="$1" '/^test result/ { count += $4 } END { printf "\n%4d  %s", count, title }' "$log")
+}
 
-say "all tests passed"
+group "the ring" cargo test "${packages[@]}" --test golden --test edges
+group "exclusive locks, readers, sets, permits and elections" test_matching "${packages[@]}" --test api -- \
+  locking:: waiting::calls:: kinds::election:: kinds::many:: kinds::permits:: kinds::shared::
+group "rebalancing under load, failover and the CLI" test_matching "${packages[@]}" --test cli -- \
+  membership::planning:: membership::runbook:: dead_shards::keys_move_away_and_back commands::
+
+say "passed"
+printf '%s\n\nThis is a selection. scripts/check.sh runs the other tests.\n' "$summary"

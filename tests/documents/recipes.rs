@@ -34,7 +34,7 @@ fn blocks(section: &str, language: &str) -> Vec<String> {
 
 fn output(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| {
-        panic!("{command:?}: {error}; scripts/test.sh installs what the tests need")
+        panic!("{command:?}: {error}; scripts/check.sh installs what the tests need")
     });
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {errors}");
@@ -121,7 +121,7 @@ fn programs() -> PathBuf {
         programs.all(|program| place.join(program).exists())
     };
     let place = places.into_iter().find(is_complete);
-    place.expect("PostgreSQL is not installed; scripts/test.sh installs it")
+    place.expect("PostgreSQL is not installed; scripts/check.sh installs it")
 }
 
 /// A database of either kind.
@@ -178,7 +178,7 @@ async fn fences() -> [String; 2] {
 #[tokio::test]
 #[cfg_attr(
     not(feature = "cli"),
-    ignore = "needs programs that scripts/test.sh installs"
+    ignore = "needs programs that scripts/check.sh installs"
 )]
 async fn a_database_refuses_late_writes() {
     let [early, late] = fences().await;
@@ -224,7 +224,7 @@ async fn a_database_refuses_late_writes() {
 #[tokio::test]
 #[cfg_attr(
     not(feature = "cli"),
-    ignore = "needs programs that scripts/test.sh installs"
+    ignore = "needs programs that scripts/check.sh installs"
 )]
 async fn the_next_holder_waits_for_the_transaction_before_it() {
     let [early, late] = fences().await;
@@ -264,7 +264,7 @@ const STALE_AND_HIGHEST: [(&str, &str); 2] = [
 #[test]
 #[cfg_attr(
     not(feature = "cli"),
-    ignore = "needs programs that scripts/test.sh installs"
+    ignore = "needs programs that scripts/check.sh installs"
 )]
 fn the_comparisons_are_exact() {
     let [lua, js, shell] = ["lua", "js", "bash"].map(|it| blocks("Comparing fences", it).remove(0));

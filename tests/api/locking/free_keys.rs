@@ -2,9 +2,10 @@
 
 use futures_util::{StreamExt, stream};
 use redis::{Commands, cmd};
+use ringlock::proto::node::message::Request;
 use ringlock::{Change, Key, Router};
 use ringlock_test_support::{
-    Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, eventually, ms,
+    Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, eventually, ms, node,
 };
 
 fn server(cluster: &Cluster, index: usize) -> &RedisServer {
@@ -55,6 +56,41 @@ async fn a_try_lock_outlasts_a_split_vote() {
         };
         tokio::join!(call, rival_gives_up).0.unwrap();
     }
+}
+
+/// The delay before the repetition is random, and some leave no time for it.
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_split_vote_stays_contention_if_the_deadline_cuts_its_repetition_short() {
+    let mut repetitions = 0;
+    for _ in 0..30 {
+        let cluster = Cluster::start(Arm::Memory, 3);
+        let router = patient_router(&cluster).await;
+        for index in 0..2 {
+            let mut rival = node::acquire(KEY, index as u128 + 1);
+            if let Request::Acquire { view, .. } = &mut rival {
+                *view = router.view().id();
+            }
+            node::ask(cluster.memory(index), rival, 1000 * TEST_TIMEOUT)
+                .await
+                .unwrap();
+        }
+        (0..3).for_each(|index| cluster.memory(index).set_delay(ms(10)));
+        let began = tokio::time::Instant::now();
+        let slow_down = async {
+            tokio::time::sleep(ms(5)).await;
+            (0..3).for_each(|index| cluster.memory(index).set_delay(ms(100)));
+        };
+        let error = tokio::join!(router.acquire(KEY).wait(ms(5)), slow_down)
+            .0
+            .unwrap_err();
+        assert!(
+            error.is_contention() && began.elapsed() < ms(55),
+            "{error:#}"
+        );
+        repetitions += router.stats().attempts - 1;
+    }
+    assert!(repetitions > 0);
 }
 
 #[tokio::test]

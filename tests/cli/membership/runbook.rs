@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use ringlock_test_support::RedisServer;
 use serde_json::Value;
 
+use crate::support::operator::change;
+use crate::support::renewed_leases::RenewedLeases;
 use crate::support::testbed::{JOINT, Job, SHORT, TOKEN, Testbed, names, states, until};
 
 #[test]
@@ -161,6 +163,36 @@ fn a_node_joins_and_a_dead_one_is_replaced() {
         human.contains("node g is in the cluster but not in the configuration"),
         "{human}"
     );
+}
+
+#[test]
+fn a_node_is_replaced_under_load() {
+    let testbed = Testbed::with_times(4, 3, 1, "max_ttl = \"4s\"");
+    let mut config = ringlock::Config::load(testbed.file()).unwrap();
+    config.router.ttl = config.router.max_ttl;
+    let leases = RenewedLeases::acquire(&config, &["a".into(), "b".into()]);
+    std::thread::scope(|scope| {
+        let apply = scope.spawn(|| {
+            change(
+                &testbed,
+                &format!("replace a --by d --url {}", testbed.urls()[3]),
+            )
+        });
+        let (mut fences, mut routers) = ([None; 8], leases.routers.iter().cycle());
+        while !apply.is_finished() {
+            let router = routers.next().unwrap();
+            for (key, last) in fences.iter_mut().enumerate() {
+                let fence = router.acquire(format!("k{key}")).lock().unwrap().fence();
+                assert!(last.replace(fence) < Some(fence));
+            }
+            assert!(
+                leases
+                    .all()
+                    .all(|it| router.try_acquire(it.key()).lock().is_err())
+            );
+        }
+    });
+    assert_eq!(leases.losses(), [""; 0]);
 }
 
 #[test]

@@ -11,6 +11,9 @@ use ringlock::Loss;
 /// trips on a busy machine.
 const CONFIRMATION_WINDOW: Duration = Duration::from_millis(50);
 
+/// How many leases one death may cost inside that window. Only contended ones are at risk.
+const MAX_WINDOW_LOSSES: usize = 5;
+
 /// The most examples that are printed of each finding in a round.
 const MAX_EXAMPLES: usize = 3;
 
@@ -20,7 +23,7 @@ pub(super) enum Finding {
     LeaseLost,
     /// Granted less than a second before a server died, but before the window.
     YoungLeaseLost,
-    /// The only finding that is no violation.
+    /// No violation, up to [`MAX_WINDOW_LOSSES`].
     LostInWindow,
     FreeKeyRefused,
     NoWinner,
@@ -108,6 +111,15 @@ impl Ledger {
 
     pub(super) fn add_to(&self, totals: &mut Totals) {
         let own = self.totals.lock();
+        let in_window = own
+            .findings
+            .get(&Finding::LostInWindow)
+            .copied()
+            .unwrap_or(0);
+        assert!(
+            in_window <= MAX_WINDOW_LOSSES,
+            "{in_window} leases lost inside the window"
+        );
         totals.leases += own.leases;
         totals.contests += own.contests;
         for (&finding, count) in &own.findings {
