@@ -126,6 +126,22 @@ pub(crate) fn observation(
 }
 
 impl Explored {
+    /// Returns the decision of a router that has `view`, and reaches all of these `nodes`.
+    pub(crate) fn router_decision(&self, nodes: &[LockTable], view: Arc<View>) -> Decision {
+        let observe = |(home, node)| {
+            let stored = latest_document(std::iter::once(node)).map(Into::into);
+            observation(name(home), Ok(faults::status(node)), stored)
+        };
+        let servers: Vec<_> = nodes.iter().enumerate().map(observe).collect();
+        let Process { known, caller, .. } = Process::router(view);
+        let configured = known
+            .configured
+            .nodes
+            .iter()
+            .map(|it| servers[home_of(&it.name)].clone());
+        conclude(configured.collect(), &servers, known.clone(), &caller)
+    }
+
     /// Returns the goal and the servers of a starter's bootstrap; `None` if it decides otherwise.
     pub(crate) fn goal(&self, world: &World, who: usize) -> Option<(Goal, Range<usize>)> {
         let process = self.process(world, self.source(who))?;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock_proto::membership::bootstrap::{self, Bootstrap, History, Report, Step};
+use ringlock_proto::membership::bootstrap::{Bootstrap, History, Report, Step};
+use ringlock_proto::membership::decision::Decision;
 use ringlock_proto::membership::paxos::{BallotOutcome, Proposal, Proposer};
-use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
 use ringlock_proto::membership::transition::{Action, Goal, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
-use ringlock_proto::node::message::{Ballot, NodeStatus};
+use ringlock_proto::node::message::Ballot;
 
 use crate::engine::cluster::{home, home_of, key, name};
 use crate::engine::cow::digest;
@@ -108,24 +108,25 @@ impl<'a> Recovery<'a> {
         false
     }
 
-    /// Bootstraps the cluster step by step, as any router does when no majority can vote.
+    /// Bootstraps the cluster step by step, if a router would decide to.
     fn start_again(&mut self) {
         let view = Arc::clone(self.transition.view());
-        let statuses =
-            |nodes: &[LockTable]| -> Vec<NodeStatus> { nodes.iter().map(faults::status).collect() };
-        let seen = statuses(&self.nodes);
-        let vote_outlook = vote_outlook(&view, |name| Some(&seen[home_of(name)]));
-        if vote_outlook != VoteOutlook::NeedsBootstrap
-            || self.model.scenario.is(Mutant::NoBootstrap)
-        {
+        let Decision::Bootstrap(start) = self.model.router_decision(&self.nodes, view) else {
+            return;
+        };
+        if self.model.scenario.is(Mutant::NoBootstrap) {
             return;
         }
-        let homes: Vec<usize> = view.members().map(|node| home_of(&node.name)).collect();
-        let mut goal = bootstrap::Goal::restart(&view, Duration::ZERO);
+        let homes: Vec<usize> = start
+            .servers
+            .iter()
+            .map(|(name, _)| home_of(name))
+            .collect();
+        let mut goal = start.goal;
         goal.requirements.epoch = self.known;
         let servers = homes
             .iter()
-            .map(|&home| (name(home).into(), seen[home].clone()));
+            .map(|&home| (name(home).into(), faults::status(&self.nodes[home])));
         let bootstrap = Bootstrap::new(goal, servers, at(0), Duration::ZERO, 99);
         let Some(next) = self.bootstrap(bootstrap, &homes) else {
             return;
