@@ -11,6 +11,7 @@ use clap::Args;
 use console::Term;
 use ringlock::node::redis::inspect::{Inspector, MAX_READERS, Scan};
 use ringlock::{Config, Key, NodeError, parse_duration};
+use ringlock_proto::View;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, ClusterSnapshot, State};
@@ -151,20 +152,8 @@ pub(crate) async fn run(
         }
     }
     if let Some(view) = &snapshot.view {
-        let has_left = |name: &str, key: &Key| {
-            view.out().contains(name)
-                && view
-                    .index_of(name)
-                    .and_then(|it| view.place(key).voter(it))
-                    .is_none()
-        };
         let key = options.key.as_ref().and(keys.first());
-        skipped.retain(|it| {
-            !key.map_or_else(
-                || view.has_no_keys_on(&it.node),
-                |key| has_left(&it.node, key),
-            )
-        });
+        skipped.retain(|it| !has_failed_over(view, &it.node, key));
     }
     let no_locks = found.no_locks.iter().map(|(key, index)| NoLock {
         key: KeyText::new(key.as_bytes()),
@@ -188,6 +177,15 @@ pub(crate) async fn run(
         (true, true) => Exit::Incomplete.into(),
         (true, false) => ExitCode::SUCCESS,
     })
+}
+
+/// Returns whether `key`, or else every key, is served without the node, which is out of service.
+fn has_failed_over(view: &View, node: &str, key: Option<&Key>) -> bool {
+    let Some(key) = key else {
+        return view.has_no_keys_on(node);
+    };
+    let voter = view.index_of(node).and_then(|it| view.place(key).voter(it));
+    view.out().contains(node) && voter.is_none()
 }
 
 /// Warns of members that may have lost the entries of leases that are still valid.
