@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use console::Term;
 use ringlock::node::redis::inspect::{Inspector, MAX_READERS, Scan};
+use ringlock::proto::membership::view::View;
 use ringlock::{Config, Key, NodeError, parse_duration};
-use ringlock_proto::View;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, ClusterSnapshot, State};
