@@ -78,6 +78,8 @@ pub struct Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Detector {
     view: Arc<View>,
+    /// The first poll with the view's placement of keys.
+    placement_seen_at: Instant,
     members: BTreeMap<String, History>,
     reaches_majority: bool,
 }
@@ -101,6 +103,7 @@ impl Detector {
     pub fn new(view: Arc<View>) -> Self {
         Self {
             view,
+            placement_seen_at: Instant::default(),
             members: BTreeMap::new(),
             reaches_majority: false,
         }
@@ -128,6 +131,9 @@ impl Detector {
                 .record(contact, at, does_time_count);
         }
         let before = std::mem::replace(&mut self.view, Arc::clone(view));
+        if before.since() != view.since() {
+            self.placement_seen_at = at;
+        }
         let rolled_back = self.rolled_back(&before);
         for (name, member) in &mut self.members {
             if rolled_back.contains(name)
@@ -210,7 +216,10 @@ impl Detector {
                     (true, _) if member.false_alarms < PROMPT_ROLLBACKS => {
                         Some(member.since + first_patience(view))
                     }
-                    (true, _) => Some(member.since + view.max_ttl() + view.view_lease()),
+                    (true, _) => {
+                        let since = member.since.max(self.placement_seen_at);
+                        Some(since + view.max_ttl() + view.view_lease())
+                    }
                 },
             );
         match rollbacks.min() {
