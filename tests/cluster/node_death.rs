@@ -51,8 +51,17 @@ impl Kind {
 
 /// Returns three servers and a router that has used the fence counter of every key of these tests.
 async fn start() -> ([RedisServer; 3], Router) {
+    start_with(Router::builder()).await
+}
+
+/// Like [`start`], but the router does nothing while the test blocks its thread.
+async fn start_on_this_thread() -> ([RedisServer; 3], Router) {
+    start_with(Router::builder().on_current_runtime()).await
+}
+
+async fn start_with(builder: ringlock::RouterBuilder) -> ([RedisServer; 3], Router) {
     let servers = [(); 3].map(|()| RedisServer::start());
-    let mut builder = Router::builder().init(ringlock::Init::Now).replicas(3);
+    let mut builder = builder.init(ringlock::Init::Now).replicas(3);
     for (index, server) in servers.iter().enumerate() {
         builder = builder.node(name(index), server.url());
     }
@@ -83,7 +92,7 @@ fn has_entry(server: &RedisServer) -> bool {
 #[tokio::test]
 async fn any_server_may_die_once_all_have_the_entry() {
     for victim in 0..3 {
-        let (mut servers, router) = start().await;
+        let (mut servers, router) = start_on_this_thread().await;
         let guard = router.acquire(KEY).await.unwrap();
         // Blocking, so that the router reads no answer meanwhile.
         wait_until(TEST_TIMEOUT, "all have the entry", || {
@@ -129,7 +138,7 @@ async fn a_server_whose_counter_is_ahead_counts_after_one_confirmation() {
 
 #[tokio::test]
 async fn a_server_that_was_busy_gets_the_entry_and_the_deadline_stays() {
-    let (mut servers, router) = start().await;
+    let (mut servers, router) = start_on_this_thread().await;
     let (entry, mut client) = (format!("ringlock:{KEY}"), servers[SLOW].client());
     let rival = "000000000000000000000000000000ab web-1:42";
     let () = client.set_ex(&entry, rival, TTL.as_secs()).unwrap();
