@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tracing::{Instrument, Level, Span, enabled, field};
 
+#[cfg(feature = "redis")]
 use crate::config::url_settings::resembles_setting;
 use crate::error::{Error, Loss, NodeCause, whole_millis};
 use crate::proto::lease::{Fence, Key};
-#[cfg(feature = "redis")]
 use crate::proto::membership::view::View;
 #[cfg(feature = "redis")]
 use crate::proto::node::message::NodeError;
