@@ -12,8 +12,9 @@ use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, VoterSet};
 use crate::time::Instant;
 
-/// How long a call retries split votes, in node timeouts. With a silent replica, each takes one.
-const MAX_RETRY_ROUNDS: u32 = 8;
+/// When a call starts its last vote, in node timeouts after the first. A vote can take three, so the call
+/// ends within eight.
+const LAST_VOTE_ROUNDS: u32 = 5;
 
 /// A node, and the fingerprint of the entry that it has reported.
 type Entry = (NodeIndex, Option<u16>);
@@ -54,7 +55,8 @@ pub enum SplitStep {
 /// The split votes of one call.
 #[derive(Debug, Default)]
 pub struct SplitVotes {
-    /// When each entry was first seen, oldest first.
+    /// The start of the vote that first saw each entry, oldest first. Its end would include the wait for a
+    /// silent replica.
     seen: Vec<(Entry, Instant)>,
     count: u32,
 }
@@ -75,27 +77,31 @@ impl SplitVotes {
                 .iter()
                 .find(|(seen, _)| *seen == entry)
                 .map(|it| it.1);
-            self.seen.extend(since.is_none().then_some((entry, now)));
-            newest = newest.max(since.unwrap_or(now));
+            self.seen.extend(since.is_none().then_some((entry, began)));
+            newest = newest.max(since.unwrap_or(began));
         }
-        if now >= newest + node_timeout {
+        if began >= newest + node_timeout {
             return SplitStep::Held;
         }
-        let first = self.seen.first().map_or(now, |&(_, since)| since);
-        if now >= first + MAX_RETRY_ROUNDS * node_timeout {
+        let first = self.seen.first().map_or(began, |it| it.1);
+        let last_vote = first + LAST_VOTE_ROUNDS * node_timeout;
+        if now >= last_vote {
             return SplitStep::Undecided;
         }
         self.count += 1;
-        let backoff = split_backoff(now.saturating_since(began), node_timeout);
-        SplitStep::RetryAt(now + backoff.wait(self.count, random))
+        // A vote that fails at once says nothing of how long the rivals keep their entries.
+        let rivalry = newest.saturating_since(first).min(node_timeout);
+        let backoff = split_backoff(now.saturating_since(began).max(rivalry), node_timeout);
+        SplitStep::RetryAt(last_vote.min(now + backoff.wait(self.count, random)))
     }
 }
 
 /// Returns the backoff after an attempt that `took` this long. The jitter must exceed that time, or
 /// the rivals collide again.
 pub fn split_backoff(took: Duration, node_timeout: Duration) -> Backoff {
+    let base = Backoff::SPLIT.base.max(2 * took);
     Backoff {
-        base: Backoff::SPLIT.base.max(2 * took),
-        cap: node_timeout / 4,
+        base,
+        cap: base.max(node_timeout / 4),
     }
 }

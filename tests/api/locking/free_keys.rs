@@ -93,6 +93,42 @@ async fn a_split_vote_stays_contention_if_the_deadline_cuts_its_repetition_short
     assert!(repetitions > 0);
 }
 
+/// Each rival has one replica, and keeps it until the silent one times out. The delays are random, so a
+/// few contests stay undecided. With delays that are shorter than a vote, half of them do.
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn two_try_locks_beside_a_silent_replica_find_a_winner_in_time() {
+    let (cluster, node_timeout) = (Cluster::start(Arm::Memory, 3), ms(150));
+    let connect = async || {
+        let builder = cluster.builder().replicas(3).ttl(ms(3_000));
+        builder.node_timeout(node_timeout).connect().await.unwrap()
+    };
+    let (first, second) = (connect().await, connect().await);
+    cluster.memory(2).hang();
+    let mut undecided = 0;
+    for head_start in 20..120 {
+        let key = format!("job/{head_start}");
+        let mut earlier = node::acquire(&key, 1);
+        if let Request::Acquire { view, .. } = &mut earlier {
+            *view = first.view().id();
+        }
+        node::ask(cluster.memory(1), earlier, 1000 * TEST_TIMEOUT)
+            .await
+            .unwrap();
+        let late_call = async {
+            tokio::time::sleep(ms(head_start)).await;
+            cluster.memory(1).delete(&Key::new(&key).unwrap());
+            second.try_acquire(&key).await
+        };
+        let contest = async { tokio::join!(first.try_acquire(&key), late_call) };
+        let results = tokio::time::timeout(8 * node_timeout, contest)
+            .await
+            .unwrap();
+        undecided += usize::from(results.0.is_err() && results.1.is_err());
+    }
+    assert!(undecided <= 10, "{undecided} of 100 had no winner");
+}
+
 #[tokio::test]
 async fn a_held_quorum_key_costs_one_attempt() {
     let cluster = Cluster::start(Arm::Memory, 3);
