@@ -7,6 +7,10 @@
 //! With several workers, even a single caller is woken in that way. A worker can take a task from the
 //! shared queue while its LIFO slot holds another one, which no other worker can steal. If the caller
 //! then blocked, it would stall that task, and with it any lock that the task holds.
+//!
+//! A connection's own thread reads each reply at once, however busy the application is. Its callers
+//! would always find it idle, and write their requests one by one. So the connection holds requests
+//! back while many callers are about to run.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -21,6 +25,17 @@ use crate::runtime::task;
 
 /// For fewer callers on a single worker, the extra task would cost more than it saves.
 const MIN_RELAYED: usize = 3;
+
+/// From this many callers that have their replies and have yet to run, the runtime counts as busy.
+const MIN_BUSY: usize = 4;
+
+/// The sending end of a connection.
+pub(crate) trait Batching: Send + Sync + 'static {
+    /// Collects new requests until [`Self::send_held`], or for a moment if the callers block their runtime.
+    fn hold_requests(&self);
+
+    fn send_held(&self);
+}
 
 thread_local! {
     /// The callers that have been woken inside [`Relay::batch`].
@@ -90,6 +105,16 @@ struct Relayed {
     tasks: usize,
 }
 
+impl Relayed {
+    /// Ends one task, and returns how many callers it has woken.
+    fn wake_all(&mut self) -> usize {
+        self.tasks -= 1;
+        let count = self.wakers.len();
+        self.wakers.drain(..).for_each(Waker::wake);
+        count
+    }
+}
+
 impl Relay {
     /// Must be awaited directly by a background task.
     pub(crate) async fn new() -> Self {
@@ -106,7 +131,7 @@ impl Relay {
     }
 
     /// Runs `deliver`, and then wakes the callers that it has answered.
-    pub(crate) fn batch(&mut self, deliver: impl FnOnce()) {
+    pub(crate) fn batch(&mut self, sender: &Arc<impl Batching>, deliver: impl FnOnce()) {
         let Some(runtime) = &self.runtime else {
             return deliver();
         };
@@ -121,15 +146,20 @@ impl Relay {
             let tasks = self.callers.extract_if(.., |it| is_its_task(it));
             let mut relayed = self.relayed.lock();
             relayed.wakers.extend(tasks.map(|it| it.waker));
+            if relayed.wakers.len() >= MIN_BUSY {
+                sender.hold_requests();
+            }
             // A task may be stuck behind blocking code, so up to one for each worker is pending.
             if relayed.tasks < self.workers {
                 relayed.tasks += 1;
                 drop(relayed);
-                let relayed = Arc::clone(&self.relayed);
+                let (relayed, sender) = (Arc::clone(&self.relayed), Arc::clone(sender));
                 runtime.spawn(async move {
-                    let mut relayed = relayed.lock();
-                    relayed.tasks -= 1;
-                    relayed.wakers.drain(..).for_each(Waker::wake);
+                    let woken = relayed.lock().wake_all();
+                    if woken >= MIN_BUSY {
+                        task::requeue().await;
+                        sender.send_held();
+                    }
                 });
             }
         }

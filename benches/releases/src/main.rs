@@ -27,6 +27,7 @@ const ON_CURRENT_RUNTIME: &str = "RINGLOCK_BENCH_CURRENT_RUNTIME";
 #[derive(Clone, Copy)]
 enum Load {
     Scope { tasks: usize },
+    Sharded { tasks: usize },
     Wait,
     Idle,
     Leases,
@@ -35,11 +36,19 @@ enum Load {
 }
 
 /// The name, the unit, the servers, the rounds and the load of each scene.
-const SCENES: [(&str, &str, usize, usize, Load); 12] = [
+const SCENES: [(&str, &str, usize, usize, Load); 14] = [
     ("scope-1", "locks/s", 1, 7, Load::Scope { tasks: 1 }),
     ("scope-16", "locks/s", 1, 7, Load::Scope { tasks: 16 }),
     ("scope-256", "locks/s", 1, 7, Load::Scope { tasks: 256 }),
     ("quorum-256", "locks/s", 3, 5, Load::Scope { tasks: 256 }),
+    ("sharded-256", "locks/s", 5, 5, Load::Sharded { tasks: 256 }),
+    (
+        "sharded-2048",
+        "locks/s",
+        10,
+        5,
+        Load::Sharded { tasks: 2048 },
+    ),
     ("wait", "µs", 1, 5, Load::Wait),
     ("idle", "wake-ups/s", 1, 1, Load::Idle),
     ("leases", "leases kept", 3, 3, Load::Leases),
@@ -98,7 +107,7 @@ fn compare(earlier: &str, latest: &str, wanted: &[String]) {
             ("earlier commit", earlier, false),
             ("this checkout", latest, false),
         ];
-        if matches!(load, Load::Scope { .. } | Load::Wait) {
+        if matches!(load, Load::Scope { .. } | Load::Sharded { .. } | Load::Wait) {
             contenders.push(("on_current_runtime", latest, true));
         }
         let mut figures = vec![Vec::new(); contenders.len()];
@@ -164,6 +173,7 @@ async fn measure(load: Load, urls: &[String]) -> f64 {
             let router = builder(urls).replicas(urls.len()).connect().await.unwrap();
             locks::throughput(router, tasks).await
         }
+        Load::Sharded { tasks } => locks::throughput(connect().await, tasks).await,
         Load::Wait => tokio::spawn(locks::median_wait(connect().await))
             .await
             .unwrap(),

@@ -3,9 +3,8 @@
 //!
 //! The task follows the cluster to newer views, sends the view to lagging nodes, readmits nodes
 //! that lost their data, fails dead nodes over, and starts a new epoch before the fence counters run
-//! out. There is no
-//! leader: every router does this work, and a Paxos vote among the nodes resolves conflicting
-//! proposals. Labels such as M2 refer to the rules in `docs/PROTOCOL.md`.
+//! out. There is no leader: every router does this work, and a Paxos vote among the nodes resolves
+//! conflicting proposals. Labels such as M2 refer to the rules in `docs/PROTOCOL.md`.
 //!
 //! # When the task polls
 //!

@@ -1,6 +1,6 @@
 //! Leases are renewed whatever the application does to its runtime.
 
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use parking_lot::Mutex;
 use ringlock::{Change, Guard, Init, Loss, NodeConfig, Password, Router, blocking};
@@ -318,4 +318,38 @@ fn a_caller_that_blocks_after_its_grant_stalls_no_other_task() {
         std::thread::sleep(ms(2));
     }
     runtime.block_on(caller).unwrap();
+}
+
+/// Many replies at once make the connection hold its next requests for the callers, which never get to run.
+#[tokio::test]
+async fn a_release_is_sent_although_its_caller_blocks_a_busy_runtime() {
+    const CALLERS: usize = 8;
+    let server = Arc::new(RedisServer::start());
+    let builder = Router::builder().node("a", server.url()).init(Init::Now);
+    let router = builder.connect().await.unwrap();
+    for _ in 0..20 {
+        let call = |key| {
+            let (router, server) = (router.clone(), Arc::clone(&server));
+            async move {
+                let mut client = server.client();
+                drop(router.acquire(format!("k{key}")).await.unwrap());
+                let exists = redis::Cmd::exists(format!("ringlock:k{key}"));
+                wait_until(ms(3_000), "the release arrives", || {
+                    !exists.query::<bool>(&mut client).unwrap()
+                });
+            }
+        };
+        // The server answers all of them together.
+        redis::cmd("CLIENT")
+            .arg("PAUSE")
+            .arg(20)
+            .arg("WRITE")
+            .exec(&mut server.client())
+            .unwrap();
+        (0..CALLERS)
+            .map(call)
+            .collect::<tokio::task::JoinSet<_>>()
+            .join_all()
+            .await;
+    }
 }

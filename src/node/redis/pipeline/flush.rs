@@ -1,8 +1,11 @@
-//! Limits how often a small batch is sent to a distant server.
+//! Decides when a small batch is sent after all.
 //!
 //! Normally a batch is held back until it is as large as what is in flight, or until a reply
 //! arrives. With a distant server, that wait costs a second round trip. A *flush* sends the batch
 //! anyway. Flushes are rate limited by a token bucket, so that a busy connection still batches.
+//!
+//! While the application's runtime is busy, a *hold* keeps even an idle connection from sending small
+//! batches (`runtime/wake.rs`).
 
 use std::time::Duration;
 
@@ -15,18 +18,38 @@ const FLUSHES_PER_ROUND_TRIP: u32 = 8;
 /// flush often happens while the caller is still submitting its requests.
 const MAX_BURST: u32 = 4;
 
+/// How long a blocked runtime can delay the requests that are held for its callers.
+const MAX_HOLD: Duration = Duration::from_millis(1);
+
 /// The flush state of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Flush {
     /// The next batch is sent however small it is.
     pub(crate) is_granted: bool,
-    /// When the node's task must try again, because the rate limit has refused a flush.
+    /// Callers send only full batches, until `retry_at` at the latest.
+    pub(crate) is_held: bool,
+    /// When the node's task must send what a hold or the rate limit has kept back.
     pub(crate) retry_at: Option<Instant>,
     /// When the bucket is full again.
     refilled_at: Instant,
 }
 
 impl Flush {
+    /// Must be called by the node's task, which sets its timer afterward.
+    pub(crate) fn hold(&mut self, now: Instant) {
+        self.is_held = true;
+        self.retry_by(now + MAX_HOLD);
+    }
+
+    /// Returns true if the timer of the node's task must be moved forward to `time`.
+    pub(crate) fn retry_by(&mut self, time: Instant) -> bool {
+        let is_sooner = self.retry_at.is_none_or(|it| time < it);
+        if is_sooner {
+            self.retry_at = Some(time);
+        }
+        is_sooner
+    }
+
     /// Returns how long the next flush must wait.
     pub(crate) fn delay(&self, now: Instant, rtt: Duration) -> Duration {
         let credit = rtt / FLUSHES_PER_ROUND_TRIP * (MAX_BURST - 1);

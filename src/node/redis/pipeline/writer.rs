@@ -261,7 +261,7 @@ impl Writer {
         let now = clock::now();
         let delay = self.flush.delay(now, rtt);
         self.is_gathering = delay.is_zero();
-        self.is_gathering || self.flush.retry_at.replace(now + delay).is_none()
+        self.is_gathering || self.flush.retry_by(now + delay)
     }
 
     /// Ends the gathering of a batch, which now has `waiting` requests.
@@ -287,6 +287,13 @@ impl Writer {
         // Each batch with such a request makes the server read the whole semaphore.
         let is_costly = is_for_permits && self.in_flight.batches() > 0;
         (is_costly || self.usual_size >= MIN_GATHERED_BATCH) && waiting < MAX_BATCH
+    }
+
+    /// Keeps callers from sending small batches, unless the batches are large anyway.
+    pub(crate) fn hold(&mut self, now: Instant) {
+        if self.usual_size < MIN_GATHERED_BATCH {
+            self.flush.hold(now);
+        }
     }
 
     /// Starts the heartbeat if the connection is busy, and returns true if it did. A single caller
