@@ -75,16 +75,16 @@ impl Restarts {
         };
         let (nodes, times) = (&failed.view_nodes, (failed.began, clock::now()));
         let node_timeout = nodes.node_timeout(self.limits.ttl);
+        // Another attempt must have time to finish.
+        let latest = self.limits.answer_by().map_or(Instant::MAX, |limit| {
+            limit.max(self.deadline) - failed.elapsed()
+        });
         match self
             .splits
-            .record(&denied, times, node_timeout, rand::random())
+            .record(&denied, times, latest, node_timeout, rand::random())
         {
             SplitStep::RetryAt(time) => {
-                // Another attempt must have time to finish.
-                let is_in_time = self
-                    .limits
-                    .answer_by()
-                    .is_none_or(|limit| time + failed.elapsed() < limit.max(self.deadline));
+                let is_in_time = time < latest;
                 if is_in_time {
                     self.split_error = Some(failed.error.clone());
                     clock::sleep_until(time).await;

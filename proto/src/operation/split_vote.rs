@@ -12,9 +12,15 @@ use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, VoterSet};
 use crate::time::Instant;
 
-/// When a call starts its last vote, in node timeouts after the first. A vote can take three, so the call
-/// ends within eight.
-const LAST_VOTE_ROUNDS: u32 = 5;
+/// How long a call repeats split votes, in node timeouts. With the last vote, it ends within about eight.
+const MAX_RETRY_ROUNDS: f64 = 5.5;
+
+/// A vote that seems to have taken this many node timeouts has waited for its caller.
+const STALLED_VOTE_ROUNDS: u32 = 3;
+
+/// The longest delay among rivals that keep splitting the vote, in node timeouts. Beside a silent replica,
+/// each keeps its entries for one, and after a short delay would only take the same replicas again.
+const MAX_DELAY_ROUNDS: u32 = 4;
 
 /// A node, and the fingerprint of the entry that it has reported.
 type Entry = (NodeIndex, Option<u16>);
@@ -62,14 +68,19 @@ pub struct SplitVotes {
 }
 
 impl SplitVotes {
-    /// Records a vote that ran from `began` to `now`. `random` is as in [`Backoff::wait`].
+    /// Records a vote that ran from `began` to `now`. The caller has time for another one that starts
+    /// before `latest`. `random` is as in [`Backoff::wait`].
     pub fn record(
         &mut self,
         denied: &Denied,
-        (began, now): (Instant, Instant),
+        (mut began, now): (Instant, Instant),
+        latest: Instant,
         node_timeout: Duration,
         random: u32,
     ) -> SplitStep {
+        if now >= began + STALLED_VOTE_ROUNDS * node_timeout {
+            began = now;
+        }
         let mut newest = Instant::default();
         for entry in blocking_entries(denied) {
             let since = self
@@ -84,24 +95,99 @@ impl SplitVotes {
             return SplitStep::Held;
         }
         let first = self.seen.first().map_or(began, |it| it.1);
-        let last_vote = first + LAST_VOTE_ROUNDS * node_timeout;
-        if now >= last_vote {
+        let end = first + node_timeout.mul_f64(MAX_RETRY_ROUNDS);
+        if now >= end {
             return SplitStep::Undecided;
         }
         self.count += 1;
-        // A vote that fails at once says nothing of how long the rivals keep their entries.
-        let rivalry = newest.saturating_since(first).min(node_timeout);
-        let backoff = split_backoff(now.saturating_since(began).max(rivalry), node_timeout);
-        SplitStep::RetryAt(last_vote.min(now + backoff.wait(self.count, random)))
+        let jitter =
+            split_backoff(now.saturating_since(began), node_timeout).wait(self.count, random);
+        if newest < first + node_timeout {
+            return SplitStep::RetryAt(now + jitter);
+        }
+        let cap = MAX_DELAY_ROUNDS * node_timeout;
+        let delay = Backoff { base: cap, cap }.wait(1, random.reverse_bits());
+        // The jitter keeps the last votes of the rivals apart.
+        SplitStep::RetryAt(
+            (now + delay)
+                .min(end.min(latest) - jitter)
+                .max(now + jitter),
+        )
     }
 }
 
 /// Returns the backoff after an attempt that `took` this long. The jitter must exceed that time, or
 /// the rivals collide again.
 pub fn split_backoff(took: Duration, node_timeout: Duration) -> Backoff {
-    let base = Backoff::SPLIT.base.max(2 * took);
     Backoff {
-        base,
-        cap: base.max(node_timeout / 4),
+        base: Backoff::SPLIT.base.max(2 * took),
+        cap: node_timeout / 4,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::Token;
+    use crate::node::message::CurrentHolder;
+
+    fn at(millis: u64) -> Instant {
+        Instant::default() + Duration::from_millis(millis)
+    }
+
+    /// Returns the step after `votes`, each with its rival, start and end. The node timeout is 1 s, and
+    /// every delay is the longest.
+    fn after(votes: &[(u128, u64, u64)], latest: Instant) -> SplitStep {
+        let (mut splits, mut step) = (SplitVotes::default(), SplitStep::Undecided);
+        for &(rival, began, ended) in votes {
+            let holder = CurrentHolder::new(Token::new(rival, None).holder(), None);
+            let denied = Denied {
+                refusals: vec![(NodeIndex::new(0), Refusal::Busy(Some(holder)))],
+                ..Denied::UNANSWERED
+            };
+            step = splits.record(
+                &denied,
+                (at(began), at(ended)),
+                latest,
+                Duration::from_secs(1),
+                u32::MAX,
+            );
+        }
+        step
+    }
+
+    #[test]
+    fn only_a_lasting_split_gets_a_long_delay_within_the_limits() {
+        let votes = [(1, 0, 1_000), (2, 1_100, 2_100), (3, 4_500, 5_500)];
+        assert_eq!(
+            after(&votes[..1], Instant::MAX),
+            SplitStep::RetryAt(at(1_250))
+        );
+        assert_eq!(
+            after(&votes[..2], Instant::MAX),
+            SplitStep::RetryAt(at(5_250))
+        );
+        assert_eq!(after(&votes[..2], at(3_000)), SplitStep::RetryAt(at(2_750)));
+        assert_eq!(after(&votes, Instant::MAX), SplitStep::Undecided);
+    }
+
+    #[test]
+    fn the_wait_for_a_silent_replica_does_not_age_an_entry() {
+        assert_ne!(
+            after(&[(1, 0, 1), (1, 5, 1_005)], Instant::MAX),
+            SplitStep::Held
+        );
+        assert_eq!(
+            after(&[(1, 0, 1_000), (1, 1_005, 2_005)], Instant::MAX),
+            SplitStep::Held
+        );
+    }
+
+    #[test]
+    fn a_stalled_caller_tries_again() {
+        assert_eq!(
+            after(&[(1, 0, 9_000)], Instant::MAX),
+            SplitStep::RetryAt(at(9_004))
+        );
     }
 }
