@@ -36,10 +36,11 @@ enum Load {
 }
 
 /// The name, the unit, the servers, the rounds and the load of each scene.
-const SCENES: [(&str, &str, usize, usize, Load); 14] = [
+const SCENES: [(&str, &str, usize, usize, Load); 15] = [
     ("scope-1", "locks/s", 1, 7, Load::Scope { tasks: 1 }),
     ("scope-16", "locks/s", 1, 7, Load::Scope { tasks: 16 }),
     ("scope-256", "locks/s", 1, 7, Load::Scope { tasks: 256 }),
+    ("quorum-32", "locks/s", 3, 5, Load::Scope { tasks: 32 }),
     ("quorum-256", "locks/s", 3, 5, Load::Scope { tasks: 256 }),
     ("sharded-256", "locks/s", 5, 5, Load::Sharded { tasks: 256 }),
     (

@@ -322,20 +322,26 @@ fn a_caller_that_blocks_after_its_grant_stalls_no_other_task() {
 
 /// Many replies at once make the connection hold its next requests for the callers, which never get to run.
 #[tokio::test]
-async fn a_release_is_sent_although_its_caller_blocks_a_busy_runtime() {
+async fn a_request_is_sent_although_its_caller_blocks_a_busy_runtime() {
     const CALLERS: usize = 8;
     let server = Arc::new(RedisServer::start());
     let builder = Router::builder().node("a", server.url()).init(Init::Now);
     let router = builder.connect().await.unwrap();
-    for _ in 0..20 {
+    for round in 0..20 {
         let call = |key| {
             let (router, server) = (router.clone(), Arc::clone(&server));
             async move {
                 let mut client = server.client();
-                drop(router.acquire(format!("k{key}")).await.unwrap());
-                let exists = redis::Cmd::exists(format!("ringlock:k{key}"));
-                wait_until(ms(3_000), "the release arrives", || {
-                    !exists.query::<bool>(&mut client).unwrap()
+                let _first = router
+                    .acquire(format!("first/{round}/{key}"))
+                    .await
+                    .unwrap();
+                let mut second =
+                    std::pin::pin!(router.acquire(format!("{round}/{key}")).into_future());
+                let _started = futures_util::FutureExt::now_or_never(&mut second);
+                let exists = redis::Cmd::exists(format!("ringlock:{round}/{key}"));
+                wait_until(ms(3_000), "the request arrives", || {
+                    exists.query(&mut client).unwrap()
                 });
             }
         };

@@ -18,7 +18,7 @@ const FLUSHES_PER_ROUND_TRIP: u32 = 8;
 /// flush often happens while the caller is still submitting its requests.
 const MAX_BURST: u32 = 4;
 
-/// How long a blocked runtime can delay the requests that are held for its callers.
+/// How long a blocked runtime can delay the requests that are held for its callers. The timer adds up to 2 ms.
 const MAX_HOLD: Duration = Duration::from_millis(1);
 
 /// The flush state of one connection.
@@ -27,7 +27,9 @@ pub(crate) struct Flush {
     /// The next batch is sent however small it is.
     pub(crate) is_granted: bool,
     /// Callers send only full batches, until `retry_at` at the latest.
-    pub(crate) is_held: bool,
+    is_held: bool,
+    /// Whether a release has passed that hold.
+    has_released: bool,
     /// When the node's task must send what a hold or the rate limit has kept back.
     pub(crate) retry_at: Option<Instant>,
     /// When the bucket is full again.
@@ -39,6 +41,17 @@ impl Flush {
     pub(crate) fn hold(&mut self, now: Instant) {
         self.is_held = true;
         self.retry_by(now + MAX_HOLD);
+    }
+
+    /// Returns true if a new request must wait for the end of a hold. The first release does not, because its
+    /// caller may be about to block or exit.
+    pub(crate) fn holds(&mut self, is_release: bool) -> bool {
+        self.is_held && (!is_release || std::mem::replace(&mut self.has_released, true))
+    }
+
+    /// Ends a hold and stops the timer.
+    pub(crate) fn stop_waiting(&mut self) {
+        (self.retry_at, self.is_held, self.has_released) = (None, false, false);
     }
 
     /// Returns true if the timer of the node's task must be moved forward to `time`.
@@ -68,6 +81,20 @@ impl Flush {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hold_lets_one_release_pass_and_is_never_prolonged() {
+        let (mut flush, now) = (Flush::default(), Instant::default());
+        for _ in 0..2 {
+            assert!(!flush.holds(false) && !flush.holds(true));
+            flush.hold(now);
+            assert!(flush.holds(false) && !flush.holds(true));
+            flush.hold(now + MAX_HOLD / 2);
+            assert!(flush.holds(true));
+            assert_eq!(flush.retry_at, Some(now + MAX_HOLD));
+            flush.stop_waiting();
+        }
+    }
 
     #[test]
     fn a_short_burst_is_followed_by_eight_flushes_per_round_trip() {

@@ -197,13 +197,16 @@ impl Pipeline {
             pending.deadline,
             matches!(pending.request, Request::AcquireAny(_)),
         );
+        let is_release = matches!(pending.request, Request::Release { .. });
         state.queue.push(pending);
         if state.timer.is_none_or(|timer| deadline < timer) {
             self.attention.notify_one();
         }
         let waiting = state.queue.len();
+        if waiting < MAX_BATCH && state.writer().is_some_and(|it| it.flush.holds(is_release)) {
+            return;
+        }
         match state.writer() {
-            Some(writer) if writer.flush.is_held && waiting < MAX_BATCH => {}
             Some(writer) if writer.gathers(waiting, is_for_permits) => {
                 if !std::mem::replace(&mut writer.is_gathering, true) {
                     self.attention.notify_one();
@@ -290,7 +293,7 @@ impl Pipeline {
     pub(crate) fn retry_flush(&self) {
         let mut state = self.state.lock();
         if let Some(writer) = state.writer() {
-            (writer.flush.retry_at, writer.flush.is_held) = (None, false);
+            writer.flush.stop_waiting();
         }
         self.send_queued(state);
     }
