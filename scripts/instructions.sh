@@ -4,6 +4,9 @@
 #
 #   scripts/instructions.sh
 #
+# A client's count differs by up to a tenth between machines and toolchains, so its budget is a
+# percentage of what the last release takes in the same run.
+#
 # Callgrind slows its program, so work that falls due by the clock counts several times too much.
 # That shows in a client with one task. A server's count leaves INFO out for this reason, and its
 # budgets are for Redis 7.0.
@@ -16,22 +19,31 @@ cd "$(dirname "$0")/.."
 
 command -v valgrind >/dev/null || install_package valgrind valgrind valgrind valgrind
 
+release=6f7c8db8
+
 # side, call, nodes, replicas, tasks, the most instructions of a call
 budgets=(
-  "client acquire 1 1 1 28500"
-  "client acquire 1 1 16 14900"
-  "client acquire 1 1 512 11500"
-  "client acquire 5 5 256 44500"
-  "client scope 1 1 512 12500"
-  "client extend 1 1 512 7500"
+  "client acquire 1 1 1 105%"
+  "client acquire 1 1 16 105%"
+  "client acquire 1 1 512 105%"
+  "client acquire 5 5 256 105%"
+  "client scope 1 1 512 105%"
+  "client extend 1 1 512 105%"
   "server extend 1 1 256 15000"
   "server fenced 1 1 64 96000"
 )
 
 export CARGO_TARGET_DIR=$PWD/target/instructions
 export RUSTFLAGS="--cfg rustix_use_libc"
-bench=$(cargo bench --package ringlock-bench --bench cost --no-run --message-format=json |
-  sed -n 's/.*"name":"cost".*"executable":"\([^"]*\)".*/\1/p')
+build() {
+  cargo bench --package ringlock-bench --bench cost --no-run --message-format=json "$@" |
+    sed -n 's/.*"name":"cost".*"executable":"\([^"]*\)".*/\1/p'
+}
+sources=$CARGO_TARGET_DIR/$release
+mkdir -p "$sources"
+git archive "$release" | tar -x -C "$sources"
+earlier=$(build --manifest-path "$sources/Cargo.toml" --target-dir "$sources/target")
+latest=$(build)
 
 export CALLGRIND_LOG=$CARGO_TARGET_DIR/callgrind.log
 counted_server=$CARGO_TARGET_DIR/counted-server
@@ -53,6 +65,14 @@ count() {
   sed -n 's/.*Collected : //p' "$CALLGRIND_LOG"
 }
 
+# per_call BENCH: the instructions of one call in the current row.
+per_call() {
+  local bench=$1 once twice
+  # The difference of two runs has no start-up in it.
+  once=$(count "${run[@]}" "$calls") && twice=$(count "${run[@]}" $((2 * calls))) &&
+    echo $(((twice - once) / (tasks * calls)))
+}
+
 result=0
 for budget in "${budgets[@]}"; do
   read -r side call nodes replicas tasks most <<<"$budget"
@@ -60,10 +80,11 @@ for budget in "${budgets[@]}"; do
   calls=$((2000 / tasks + 2))
   # A server's start-up varies more.
   [ "$side" = client ] || calls=$((2000 / tasks + 20))
-  # The difference of two runs has no start-up in it.
-  once=$(count "${run[@]}" "$calls")
-  twice=$(count "${run[@]}" $((2 * calls)))
-  each=$(((twice - once) / (tasks * calls)))
+  each=$(per_call "$latest")
+  if [[ $most == *% ]]; then
+    before=$(per_call "$earlier")
+    most=$((before * ${most%\%} / 100))
+  fi
   printf '%s %-7s %s of %s nodes, %4s tasks: %6s instructions (of %s)\n' \
     "$side" "$call" "$replicas" "$nodes" "$tasks" "$each" "$most"
   [ "$each" -gt 0 ] && [ "$each" -le "$most" ] || result=1
