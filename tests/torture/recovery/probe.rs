@@ -45,9 +45,18 @@ async fn lock_on(
 ) -> Result<(), String> {
     let is_owned = |key: &String| router.route(key).is_ok_and(|route| &*route.owner == node);
     let mut keys = (0..10_000).map(|number| format!("{prefix}/{number}"));
-    let key = keys.find(is_owned).ok_or("the node owns no key")?;
-    let guard = router.acquire(&key).wait(STEP_TIMEOUT).await;
-    let guard = guard.map_err(|error| format!("{error:#}"))?;
+    let (key, guard) = loop {
+        // A change that ends during the probe may remove the node, or move its key.
+        if router.view().index_of(node).is_none() {
+            return Ok(());
+        }
+        let key = keys.find(is_owned).ok_or("the node owns no key")?;
+        let guard = router.acquire(&key).wait(STEP_TIMEOUT).await;
+        let guard = guard.map_err(|error| format!("{error:#}"))?;
+        if is_owned(&key) {
+            break (key, guard);
+        }
+    };
     // A quorum grants the lock without this node, or before this node has answered.
     let exists = cmd("EXISTS").arg(format!("ringlock:{key}")).take();
     let deadline = Instant::now() + STEP_TIMEOUT;
