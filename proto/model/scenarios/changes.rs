@@ -610,9 +610,7 @@ each_holds! {
     an_owner_that_becomes_another_breaks_no_claim: OWNER_RESYNCED,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     an_owner_lost_twice_breaks_no_claim: WIPED_TWICE,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_replica_replaced_breaks_no_claim: REPLACE,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     more_replicas_break_no_claim: GROW,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     coordinators_with_different_goals_break_no_claim: RIVALS,
