@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Counts the instructions of one call with callgrind, in the client or in the server, and fails if
-# a call takes more than its budget. The counts are nearly the same on a busy machine.
+# a call takes more than its budget. Use an idle machine.
 #
 #   scripts/instructions.sh
 #
-# A client's count differs by up to a tenth between machines and toolchains, so its budget is a
+# A client's count differs by up to a tenth with the machine and its load, so its budget is a
 # percentage of what the last release takes in the same run.
 #
 # Callgrind slows its program, so work that falls due by the clock counts several times too much.
