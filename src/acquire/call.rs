@@ -358,7 +358,11 @@ impl AcquireCall<'_> {
                 before = Some(error);
                 attempts += 1;
             }
-            failed = match self.attempt(waits_for_readers).await {
+            let next = Self {
+                limits: restarts.next_limits(),
+                ..*self
+            };
+            failed = match next.attempt(waits_for_readers).await {
                 Ok(won) => {
                     waiter.on_granted();
                     events::attempts(attempts);

@@ -13,6 +13,10 @@ use crate::proto::time::Instant;
 /// expected to change more often during one call.
 const MAX_VIEW_RESTARTS: u32 = 16;
 
+/// When the repeated votes of a call without a deadline end, in node timeouts after its other restarts. On a
+/// busy node, one vote could otherwise take four more.
+const SPLIT_ROUNDS: u32 = 5;
+
 /// The restarts of one call.
 pub(super) struct Restarts {
     limits: Limits,
@@ -23,6 +27,8 @@ pub(super) struct Restarts {
     splits: SplitVotes,
     /// The contention error of the split vote that the latest attempt has repeated.
     split_error: Option<Error>,
+    /// When that repetition stops waiting for nodes.
+    vote_deadline: Option<Instant>,
 }
 
 impl Restarts {
@@ -34,6 +40,15 @@ impl Restarts {
             has_reconnected: false,
             splits: SplitVotes::default(),
             split_error: None,
+            vote_deadline: None,
+        }
+    }
+
+    /// Returns the limits of the next attempt.
+    pub(super) fn next_limits(&mut self) -> Limits {
+        Limits {
+            deadline: self.limits.deadline.or(self.vote_deadline.take()),
+            ..self.limits
         }
     }
 
@@ -88,6 +103,9 @@ impl Restarts {
                 if is_in_time {
                     self.split_error = Some(failed.error.clone());
                     clock::sleep_until(time).await;
+                    // A caller that was stalled still gets a whole node timeout.
+                    let end = self.deadline + SPLIT_ROUNDS * node_timeout;
+                    self.vote_deadline = Some(end.max(clock::now() + node_timeout));
                 }
                 is_in_time
             }
