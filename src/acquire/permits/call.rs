@@ -3,6 +3,7 @@
 
 mod picks;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,12 +84,13 @@ impl AcquirePermitCall {
         let call = self.call_for(&self.semaphore);
         let mut restarts = Restarts::new(self.limits, call.restart_deadline());
         let (mut picks, mut free, mut before) = (Picks::default(), Vec::new(), None);
+        let mut next = Cow::Borrowed(self);
         *attempts += 1;
         loop {
             let view_nodes = self.each.leases.nodes();
             let limit = self.limit(&view_nodes)?;
             let numbers = pick(&free, rand::random_range(0..limit), limit).take(self.weight.into());
-            let mut refused = match self.attempt(&view_nodes, limit, numbers.collect()).await {
+            let mut refused = match next.attempt(&view_nodes, limit, numbers.collect()).await {
                 Ok(guards) => return Ok(guards),
                 Err(refused) => refused,
             };
@@ -113,6 +115,7 @@ impl AcquirePermitCall {
                 *attempts += 1;
             }
             before = Some(refused.failed.error);
+            next.to_mut().limits = restarts.next_limits();
         }
     }
 
