@@ -11,8 +11,9 @@ use crate::cluster::background::reconciler;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::registry::NodeRegistry;
-use crate::cluster::startup::connect::{self, ConnectOptions};
-use crate::cluster::startup::{config_check, readmission};
+use crate::cluster::startup::config_check;
+use crate::cluster::startup::connect::{self, ConnectOptions, Established};
+use crate::cluster::startup::readmission::{self, FirstStep};
 use crate::config::retain::RetainRules;
 use crate::config::{Config, ConfigError};
 use crate::error::Error;
@@ -95,18 +96,27 @@ impl Connector {
             registry,
             leases,
         } = self;
-        let (view, seeds) = connect::establish(known, options, registry).await?;
+        let Established {
+            view,
+            seeds,
+            members,
+        } = connect::establish(known, options, registry).await?;
         let handles = registry.members(&view)?;
         config_check::check_min_replicas(config, &view)?;
         config_check::report(config, known, &view, &seeds, registry);
-        let readmits = options.readmits && readmission::may_be_due(&view, &seeds);
         let leases = leases.upgrade().ok_or(Error::Closed)?;
+        let first_step = match members {
+            Some(members) if options.readmits => {
+                FirstStep::send(&view, members, &leases.executor).await
+            }
+            _ => None,
+        };
         let nodes = ViewNodes::new(view, handles, Arc::default())
             .with_node_timeout(config.router.node_timeout);
         leases.membership.set_connected(nodes, known.clone());
         reconciler::start(&leases.membership, &leases.executor);
-        if readmits {
-            readmission::start(Arc::clone(&leases.membership), &leases.executor);
+        if let Some(step) = first_step {
+            step.follow_up(Arc::clone(&leases.membership), &leases.executor);
         }
         let in_effect = config.router.clone().key_prefix(registry.key_prefix());
         leases.set_connected(in_effect.reserved_keys());
@@ -166,7 +176,7 @@ impl Connector {
     /// Gives the warnings of a connect, without a bootstrap.
     pub(super) async fn report_differences(mut self) -> Result<(), Error> {
         self.known.may_bootstrap = false;
-        let (view, seeds) =
+        let Established { view, seeds, .. } =
             connect::establish(&mut self.known, &self.options, &self.registry).await?;
         config_check::report(&self.config, &self.known, &view, &seeds, &self.registry);
         Ok(())

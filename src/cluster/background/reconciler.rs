@@ -504,8 +504,8 @@ impl Reconciler {
         transition: &mut Transition,
     ) -> Result<NextStep, Error> {
         let announce = |next: &Action| driver::log(&view_nodes.view, next);
-        let stepped = driver::step(transition, view_nodes.handles(), announce).await?;
-        for (node, error) in stepped.failed {
+        let mut stepped = driver::step(transition, view_nodes.handles(), announce).await?;
+        for (node, error) in stepped.failed.drain(..) {
             view_nodes.record_refusal(node, error);
         }
         // Another router may have made the proposal. Reset the timer, or the next proposal would
@@ -515,7 +515,7 @@ impl Reconciler {
         }
         let (mut next_step, now) = (NextStep::default(), clock::now());
         next_step.made_progress = stepped.is_adopted;
-        next_step.has_more = matches!(stepped.next, None | Some(Action::Propose(_)));
+        next_step.has_more = stepped.has_more();
         match stepped.next {
             // A request changed a node's state, so poll again before choosing the next step.
             None => next_step.due = Some(now + MIN_POLL_INTERVAL),

@@ -35,6 +35,13 @@ pub(crate) struct Stepped {
     pub(crate) failed: Vec<(NodeIndex, NodeError)>,
 }
 
+impl Stepped {
+    /// Returns true if the next step needs no wait.
+    pub(crate) fn has_more(&self) -> bool {
+        matches!(self.next, None | Some(Action::Propose(_)))
+    }
+}
+
 /// A member of an earlier view, with its nonce there.
 pub(crate) type Former = (NodeHandle, Nonce);
 

@@ -146,6 +146,14 @@ impl ClusterSnapshot {
         }
     }
 
+    /// Returns the indexes of the nodes that serve no view, and may store one that has not been read.
+    pub(crate) fn unread_stored_views(&self) -> Vec<usize> {
+        match self.views(|_, it| it.served().is_none()) {
+            Err(Decision::Ask(Query::Documents(_, indexes))) => indexes,
+            _ => Vec::new(),
+        }
+    }
+
     pub(crate) async fn read_documents(&self, indexes: &[usize]) {
         let requests: Vec<_> = indexes
             .iter()

@@ -53,8 +53,15 @@ impl<'a> Surveyor<'a> {
                     self.survey.add(group, Arc::clone(&snapshot.poll));
                     self.snapshots.insert(group, snapshot);
                 }
-                (Decision::Ask(Query::Documents(group, indexes)), _) => {
-                    self.snapshot(group).read_documents(&indexes).await
+                (Decision::Ask(Query::Documents(group, mut indexes)), _) => {
+                    let snapshot = self.snapshot(group);
+                    if group == Group::Seeds {
+                        // The decision asks for these next, which would take another round trip.
+                        indexes.extend(snapshot.unread_stored_views());
+                        indexes.sort_unstable();
+                        indexes.dedup();
+                    }
+                    snapshot.read_documents(&indexes).await
                 }
                 (Decision::Ask(Query::Aliases(group)), Some(view)) => {
                     self.verify_aliases(group, view, caller).await?

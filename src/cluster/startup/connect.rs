@@ -30,26 +30,35 @@ pub(crate) struct ConnectOptions {
     pub(crate) readmits: bool,
 }
 
-/// Finds the view that the cluster serves, or gives the cluster one. Returns it with the last poll of
-/// the seeds. `known` and `registry` take on the cluster's node names and key prefix.
+/// The view that a connect has found or created.
+pub(crate) struct Established {
+    pub(crate) view: Arc<View>,
+    /// The last poll of the seeds.
+    pub(crate) seeds: ClusterSnapshot,
+    /// The poll of the view's members, unless the connect has bootstrapped them since.
+    pub(crate) members: Option<ClusterSnapshot>,
+}
+
+/// Finds the view that the cluster serves, or gives the cluster one. `known` and `registry` take on the
+/// cluster's node names and key prefix.
 ///
 /// Cancel safe: any process may continue at any point.
 pub(crate) async fn establish(
     known: &mut Knowledge,
     options: &ConnectOptions,
     registry: &NodeRegistry,
-) -> Result<(Arc<View>, ClusterSnapshot), Error> {
+) -> Result<Established, Error> {
     let mut tolerance = Tolerance::new(options.timeout);
     loop {
         let mut surveyor = Surveyor::new(registry, None);
         let attempt = Box::pin(attempt(&mut surveyor, known, &options.listener, registry));
         match tolerance.left.spend(attempt).await {
-            Ok(Some(view)) => {
+            Ok(Some(established)) => {
                 *known = known.with_view(None);
-                if let Err(refusal) = known.check_settings(&view) {
+                if let Err(refusal) = known.check_settings(&established.view) {
                     return Err(explain(refusal, registry).await);
                 }
-                return Ok((view, surveyor.snapshot(Group::Seeds).clone()));
+                return Ok(established);
             }
             Ok(None) => tolerance = Tolerance::new(options.timeout),
             Err(error) => tolerance.tolerate(error, &options.listener)?,
@@ -67,7 +76,7 @@ async fn attempt(
     known: &mut Knowledge,
     listener: &Listener,
     registry: &NodeRegistry,
-) -> Result<Option<Arc<View>>, Error> {
+) -> Result<Option<Established>, Error> {
     let start = loop {
         match surveyor.decide(known, &Caller::Connecting).await? {
             Decision::Learn(update) => {
@@ -81,12 +90,13 @@ async fn attempt(
                 known.learn(&update, &mut surveyor.survey);
             }
             Decision::Join(view) => {
-                driver::catch_up(
-                    &view,
-                    &registry.members_to_ask(&view)?,
-                    surveyor.snapshot(Group::Members),
-                );
-                return Ok(Some(view));
+                let members = surveyor.snapshot(Group::Members);
+                driver::catch_up(&view, &registry.members_to_ask(&view)?, members);
+                return Ok(Some(Established {
+                    view,
+                    seeds: surveyor.snapshot(Group::Seeds).clone(),
+                    members: Some(members.clone()),
+                }));
             }
             Decision::Bootstrap(start) => break *start,
             Decision::Wait(Blocker::Changed) => return Ok(None),
@@ -112,7 +122,11 @@ async fn attempt(
             if let Some(stored) = overridden {
                 config_check::report_override(stored, &view);
             }
-            Ok(Some(view.into()))
+            Ok(Some(Established {
+                view: view.into(),
+                seeds: surveyor.snapshot(Group::Seeds).clone(),
+                members: None,
+            }))
         }
         Outcome::Refused(cause) => Err(Error::InitRefused(cause)),
         Outcome::Interrupted | Outcome::Unanswered(_) => Ok(None),

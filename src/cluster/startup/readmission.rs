@@ -3,10 +3,16 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join;
+use tokio::sync::oneshot;
+
 use crate::clock;
+use crate::cluster::control::driver;
+use crate::cluster::control::fan_out::await_usual_handshakes;
+use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
-use crate::proto::membership::decision::Poll;
+use crate::proto::membership::transition::{Goal, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::time::Instant;
 use crate::runtime::executor::Executor;
@@ -28,34 +34,70 @@ impl Flush for DueSteps {
     }
 }
 
-/// Returns true if a member answers but is out of service, and the others can vote.
-pub(crate) fn may_be_due(view: &View, seeds: &Poll) -> bool {
-    let is_out = |name| seeds.status(name).is_some_and(|it| it.served().is_none());
-    seeds.can_vote(view) && view.members().any(|it| is_out(&it.name))
+/// The step that follows from the connect's own poll. Unless another one is due, the process may exit
+/// after this single round trip, which runs beside its first call.
+pub(crate) struct FirstStep {
+    has_more: oneshot::Receiver<bool>,
 }
 
-/// Has the reconciler take the steps that need no wait, beside the router's calls.
-pub(crate) fn start(membership: Arc<Membership>, executor: &Executor) {
-    let (nodes, steps) = (
-        membership.current(),
-        Arc::new(DueSteps {
+impl FirstStep {
+    /// Sends the step's requests, if a member answers but is out of service, and the others can vote.
+    ///
+    /// Call this before [`ViewNodes::new`], or they wait for that member's new connection (C10).
+    pub(crate) async fn send(
+        view: &Arc<View>,
+        members: ClusterSnapshot,
+        executor: &Executor,
+    ) -> Option<Self> {
+        // Without a vote, a quarantine needs the reconciler's precautions (T9, T11).
+        if !members.can_vote(view) || members.answers().all(|(_, it)| it.served().is_some()) {
+            return None;
+        }
+        let step = take_step(Arc::clone(view), members);
+        let (on_sent, sent) = oneshot::channel();
+        let (on_end, has_more) = oneshot::channel();
+        executor.spawn(async move {
+            // The first poll of `step` submits its requests.
+            let (has_more, _) = join(step, async { on_sent.send(()) }).await;
+            _ = on_end.send(has_more);
+        });
+        sent.await.ok().map(|()| Self { has_more })
+    }
+
+    /// Has the reconciler take the further steps that need no wait, beside the router's calls.
+    pub(crate) fn follow_up(self, membership: Arc<Membership>, executor: &Executor) {
+        let nodes = membership.current();
+        let steps = Arc::new(DueSteps {
             _membership: membership,
-        }),
-    );
-    let (running, deadline) = (nodes.refresh.begin_first_steps(), deadline(&nodes));
-    executor.exit_work.add(Arc::downgrade(&steps) as _);
-    executor.spawn(async move {
-        while nodes
-            .refresh
-            .poll(Some(deadline))
-            .await
-            .is_some_and(|it| it.has_more)
-        {}
-        drop((nodes, steps, running));
-    });
+        });
+        let (running, deadline) = (nodes.refresh.begin_first_steps(), deadline(&nodes));
+        executor.exit_work.add(Arc::downgrade(&steps) as _);
+        executor.spawn(async move {
+            let work = async {
+                let mut has_more = self.has_more.await.unwrap_or(false);
+                while has_more {
+                    // A poll would give up on a distant member that is still reconnecting.
+                    await_usual_handshakes(nodes.handles()).await;
+                    has_more = nodes.refresh.poll(None).await.is_some_and(|it| it.has_more);
+                }
+            };
+            clock::within(Some(deadline), work).await;
+            drop((nodes, steps, running));
+        });
+    }
 }
 
-/// Waits for those steps, before the process exits.
+/// Returns true if another step is due at once.
+async fn take_step(view: Arc<View>, members: ClusterSnapshot) -> bool {
+    let mut transition = Transition::new(Goal::Keep, Arc::clone(&view));
+    driver::observe(&mut transition, &members.handles, &members).await;
+    let stepped = driver::step(&mut transition, &members.handles, |it| {
+        driver::log(&view, it)
+    });
+    stepped.await.is_ok_and(|it| it.has_more())
+}
+
+/// Waits for the due steps, before the process exits.
 pub(crate) async fn finish(nodes: &ViewNodes) {
     nodes.refresh.await_first_steps(deadline(nodes)).await;
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ringlock::{Config, Router, blocking};
+use ringlock_test_support::proxy::Proxy;
 use ringlock_test_support::wait_until;
 
 use crate::support::operator::succeed;
@@ -61,6 +62,55 @@ fn the_second_job_runs() {
     assert_eq!(run_job(&testbed), 3);
     age_quarantine(&testbed, 60);
     assert_eq!(run_job(&testbed), 0);
+}
+
+#[test]
+fn jobs_that_name_only_one_node_readmit_another() {
+    let mut testbed = Testbed::with_times(3, 3, 3, TIMES);
+    testbed.configure(&testbed.urls()[..1], 1, TIMES);
+    testbed.servers[2].restart();
+    assert_eq!(run_job(&testbed), 0);
+    assert!(field(&testbed, "excluded").is_some());
+    age_quarantine(&testbed, 60);
+    assert_eq!(run_job(&testbed), 0);
+    wait_until(QUARANTINE, "the node serves", || serves(&testbed));
+}
+
+/// At this distance, a router that does not wait is gone long before the restarted member has reconnected.
+#[test]
+fn a_distant_job_polls_again_only_if_it_can_take_a_step() {
+    let mut testbed = Testbed::new(3, 3);
+    let proxy =
+        |node: usize| Proxy::start(testbed.servers[node].socket(), Duration::from_millis(150));
+    let proxies = [0, 1, 2].map(proxy);
+    testbed.configure(&proxies.each_ref().map(Proxy::url), 3, "");
+    testbed.amend("connect_timeout = \"1s\"", "");
+    succeed(&testbed, "ringlock init --now");
+    let scripts_of_a_job = |testbed: &Testbed| {
+        let before = testbed.servers[0].call_count("evalsha");
+        blocking::Router::connect(Config::load(testbed.file()).unwrap())
+            .unwrap()
+            .shutdown();
+        testbed.servers[0].call_count("evalsha") - before
+    };
+    let require_replicas = |testbed: &Testbed, count| {
+        redis::cmd("CONFIG")
+            .arg(&["SET", "min-replicas-to-write", count])
+            .exec(&mut testbed.servers[2].client())
+            .unwrap();
+    };
+    let healthy = scripts_of_a_job(&testbed);
+
+    testbed.servers[2].restart();
+    require_replicas(&testbed, "1");
+    assert_eq!(scripts_of_a_job(&testbed), healthy, "writes are refused");
+    require_replicas(&testbed, "0");
+    assert!(scripts_of_a_job(&testbed) > healthy);
+    assert!(field(&testbed, "excluded").is_some());
+    assert_eq!(scripts_of_a_job(&testbed), healthy, "the wait is running");
+    age_quarantine(&testbed, 60);
+    assert!(scripts_of_a_job(&testbed) > healthy);
+    wait_until(QUARANTINE, "the node serves", || serves(&testbed));
 }
 
 #[test]
