@@ -108,11 +108,17 @@ impl<'a> Recovery<'a> {
         false
     }
 
-    /// Bootstraps the cluster step by step, if a router would decide to.
+    /// Does what a router would decide to: joins the latest view, or bootstraps the cluster step by step.
     fn start_again(&mut self) {
         let view = Arc::clone(self.transition.view());
-        let Decision::Bootstrap(start) = self.model.router_decision(&self.nodes, view) else {
-            return;
+        let start = match self.model.router_decision(&self.nodes, view) {
+            Decision::Bootstrap(start) => start,
+            // T10: a later view may be stored on a server, although none serves it yet.
+            Decision::Join(view) => {
+                self.transition = Transition::new(goal(&view, self.way), view);
+                return;
+            }
+            _ => return,
         };
         if self.model.scenario.is(Mutant::NoBootstrap) {
             return;
