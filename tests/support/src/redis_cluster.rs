@@ -251,7 +251,16 @@ fn slots_of(primary: usize) -> Range<usize> {
 /// The answer to a CLUSTER command.
 fn ask<T: FromRedisValue>(server: &RedisServer, question: &[&str]) -> T {
     let answer = cmd("CLUSTER").arg(question).query(&mut server.client());
-    answer.unwrap_or_else(|error| panic!("CLUSTER {question:?}: {error}"))
+    answer.unwrap_or_else(|error| {
+        // Shows the slots' owners, epochs and migrations as this server knows them.
+        let nodes = cmd("CLUSTER")
+            .arg("NODES")
+            .query::<String>(&mut server.client());
+        panic!(
+            "CLUSTER {question:?}: {error}\n{}",
+            nodes.unwrap_or_default()
+        )
+    })
 }
 
 /// Returns a field of a report. Also returns `None` if the server disconnects, as it does with all
