@@ -4,12 +4,8 @@
 #
 #   scripts/instructions.sh
 #
-# A client's count differs by up to a tenth with the machine and its load, so its budget is a
+# A client's count differs with the machine, its load and the batches that form, so its budget is a
 # percentage of what the last release takes in the same run.
-#
-# A client with several tasks is counted on one thread. Valgrind runs threads in turns, which would
-# decide the size of the batches and change a count by up to a half. scripts/compare.sh measures
-# what the threads cost.
 #
 # Callgrind slows its program, so work that falls due by the clock counts several times too much.
 # That shows in a client with one task. A server's count leaves INFO out for this reason, and its
@@ -25,15 +21,14 @@ command -v valgrind >/dev/null || install_package valgrind valgrind valgrind val
 
 release=6f7c8db8
 
-# side, call, nodes, replicas, tasks, the most instructions of a call, an option that the release lacks
+# side, call, nodes, replicas, tasks, the most instructions of a call
 budgets=(
   "client acquire 1 1 1 105%"
-  "client acquire 1 1 1 105% --on-current-runtime"
-  "client acquire 1 1 16 105% --on-current-runtime"
-  "client acquire 1 1 512 105% --on-current-runtime"
-  "client acquire 5 5 256 105% --on-current-runtime"
-  "client scope 1 1 512 105% --on-current-runtime"
-  "client extend 1 1 512 105% --on-current-runtime"
+  "client acquire 1 1 16 105%"
+  "client acquire 1 1 512 105%"
+  "client acquire 5 5 256 105%"
+  "client scope 1 1 512 105%"
+  "client extend 1 1 512 105%"
   "server extend 1 1 256 15000"
   "server fenced 1 1 64 96000"
 )
@@ -70,28 +65,28 @@ count() {
   sed -n 's/.*Collected : //p' "$CALLGRIND_LOG"
 }
 
-# per_call BENCH [OPTION]: the instructions of one call in the current row.
+# per_call BENCH: the instructions of one call in the current row.
 per_call() {
   local bench=$1 once twice
   # The difference of two runs has no start-up in it.
-  once=$(count "${run[@]}" "$calls" "${@:2}") && twice=$(count "${run[@]}" $((2 * calls)) "${@:2}") &&
+  once=$(count "${run[@]}" "$calls") && twice=$(count "${run[@]}" $((2 * calls))) &&
     echo $(((twice - once) / (tasks * calls)))
 }
 
 result=0
 for budget in "${budgets[@]}"; do
-  read -r side call nodes replicas tasks most option <<<"$budget"
+  read -r side call nodes replicas tasks most <<<"$budget"
   run=("$side" --call "$call" --nodes "$nodes" --replicas "$replicas" --tasks "$tasks" --pairs)
   calls=$((2000 / tasks + 2))
   # A server's start-up varies more.
   [ "$side" = client ] || calls=$((2000 / tasks + 20))
-  each=$(per_call "$latest" ${option:+"$option"})
+  each=$(per_call "$latest")
   if [[ $most == *% ]]; then
     before=$(per_call "$earlier")
     most=$((before * ${most%\%} / 100))
   fi
-  printf '%s %-7s %s of %s nodes, %4s tasks: %6s instructions (of %s) %s\n' \
-    "$side" "$call" "$replicas" "$nodes" "$tasks" "$each" "$most" "$option"
+  printf '%s %-7s %s of %s nodes, %4s tasks: %6s instructions (of %s)\n' \
+    "$side" "$call" "$replicas" "$nodes" "$tasks" "$each" "$most"
   [ "$each" -gt 0 ] && [ "$each" -le "$most" ] || result=1
 done
 exit "$result"

@@ -11,9 +11,9 @@
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use ringlock_bench::Fault;
 use ringlock_bench::cost::{self, Call};
 use ringlock_bench::servers::Server;
-use ringlock_bench::{Fault, cluster};
 use tokio::runtime::Builder;
 
 #[derive(Parser)]
@@ -24,9 +24,6 @@ struct Options {
     /// Worker threads; 0 for a single-threaded runtime.
     #[arg(long, default_value = "0")]
     workers: usize,
-    /// Runs the router on that runtime instead of on its own threads.
-    #[arg(long)]
-    on_current_runtime: bool,
     /// Lease retention in seconds.
     #[arg(long, default_value = "0")]
     retain: f64,
@@ -71,12 +68,7 @@ async fn measure(options: Options) -> Result<(), Fault> {
         .pairs
         .unwrap_or(if options.bench { 1000 } else { 5 });
     let retain = Duration::try_from_secs_f64(options.retain)?;
-    let servers = Server::start_all(nodes)?;
-    let mut builder = cluster::builder(servers.iter().map(Server::socket_url));
-    if options.on_current_runtime {
-        builder = builder.on_current_runtime();
-    }
-    let router = builder.replicas(replicas).retain(retain).connect().await?;
+    let (servers, router) = cost::start_retaining(nodes, replicas, retain).await?;
     let begin = Instant::now();
     cost::repeat(call, &router, &servers[0], tasks, times).await?;
     let calls = tasks * times;
