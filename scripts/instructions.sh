@@ -52,14 +52,23 @@ cat >"$counted_server" <<'SCRIPT'
 exec valgrind --tool=callgrind --callgrind-out-file=/dev/null --log-file="$CALLGRIND_LOG" \
   --toggle-collect=infoCommand --collect-atstart=yes redis-server "$@" --hz 1
 SCRIPT
-chmod +x "$counted_server"
+# A server at full speed would answer each request of the slowed client before the next is made, so
+# that batches would form only by chance. These share the client's core, and run when it waits.
+yielding_server=$CARGO_TARGET_DIR/yielding-server
+cat >"$yielding_server" <<'SCRIPT'
+#!/bin/sh
+exec chrt --idle 0 redis-server "$@"
+SCRIPT
+chmod +x "$counted_server" "$yielding_server"
+core=$(sed -n 's/^Cpus_allowed_list:\s*\([0-9]*\).*/\1/p' /proc/self/status)
 
 # count SIDE ARGUMENT...: the instructions of one run of the bench.
 count() {
   if [ "$1" = server ]; then
     RINGLOCK_REDIS_SERVER=$counted_server "$bench" --bench "${@:2}" >/dev/null || return
   else
-    valgrind --tool=callgrind --callgrind-out-file=/dev/null --log-file="$CALLGRIND_LOG" \
+    RINGLOCK_REDIS_SERVER=$yielding_server taskset --cpu-list "$core" chrt --batch 0 \
+      valgrind --tool=callgrind --callgrind-out-file=/dev/null --log-file="$CALLGRIND_LOG" \
       "$bench" --bench "${@:2}" >/dev/null || return
   fi
   sed -n 's/.*Collected : //p' "$CALLGRIND_LOG"
