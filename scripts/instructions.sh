@@ -86,9 +86,8 @@ result=0
 for budget in "${budgets[@]}"; do
   read -r side call nodes replicas tasks most <<<"$budget"
   run=("$side" --call "$call" --nodes "$nodes" --replicas "$replicas" --tasks "$tasks" --pairs)
-  calls=$((2000 / tasks + 2))
-  # A server's start-up varies more.
-  [ "$side" = client ] || calls=$((2000 / tasks + 20))
+  # Enough calls to outweigh the variation of the start-up.
+  calls=$((2000 / tasks + 20))
   each=$(per_call "$latest")
   if [[ $most == *% ]]; then
     before=$(per_call "$earlier")
