@@ -174,7 +174,7 @@ impl Router {
     ///
     /// Of several simultaneous calls for a free key, exactly one wins. In quorum mode they can split
     /// the replicas among them, and then try again after random delays. A call that finds no winner
-    /// within about eight node timeouts reports contention, or [`Error::NoQuorum`] if a node has failed.
+    /// within about seven node timeouts reports contention, or [`Error::NoQuorum`] if a node has failed.
     /// Beside a frozen replica, that can happen to all of them.
     ///
     /// If this process already holds the key, no server is contacted. The timeout for each node is

@@ -324,7 +324,7 @@ impl AcquireCall<'_> {
             // A closed router has closed its nodes, so further attempts could only fail.
             call.leases.lifecycle().check()?;
             if !restarts.is_due(&mut failed, self.is_last(attempts)).await? {
-                let until = self.next_attempt_by(attempts, &failed);
+                let until = self.next_attempt_by(attempts, &failed, &restarts);
                 // If the deadline cut the attempt short, keep the previous error. Otherwise
                 // ordinary contention would be reported as an outage.
                 let error = match before.take() {
@@ -396,7 +396,12 @@ impl AcquireCall<'_> {
 
     /// Returns the deadline of the wait for the next attempt: `Some(None)` if the wait is
     /// unlimited, and `None` if the limits allow no further attempt.
-    fn next_attempt_by(&self, attempts: u32, failed: &FailedAttempt) -> Option<Option<Instant>> {
+    fn next_attempt_by(
+        &self,
+        attempts: u32,
+        failed: &FailedAttempt,
+        restarts: &Restarts,
+    ) -> Option<Option<Instant>> {
         let retry = &self.call.retry;
         if !self.is_last(attempts) {
             return Some(self.limits.deadline);
@@ -405,7 +410,7 @@ impl AcquireCall<'_> {
         // Otherwise `try_acquire` would fail on a key that nobody is using.
         let is_free_soon = attempts == 1 && retry.is_one_try() && failed.conflict.may_be_idle();
         let soon = || clock::now() + failed.view_nodes.node_timeout(self.limits.ttl);
-        is_free_soon.then(|| Some(soon()))
+        is_free_soon.then(|| Some(soon().min(restarts.retry_until())))
     }
 
     /// Returns the error that the caller learned of in the local queue, to report if the deadline

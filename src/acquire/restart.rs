@@ -1,6 +1,8 @@
 //! Repeats an attempt whose failure says nothing about the key. Such a *restart* does not count
 //! toward the call's attempts, or `try_acquire` would fail on a free key.
 
+use std::time::Duration;
+
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::retry::Limits;
 use crate::clock;
@@ -13,10 +15,6 @@ use crate::proto::time::Instant;
 /// expected to change more often during one call.
 const MAX_VIEW_RESTARTS: u32 = 16;
 
-/// When the repeated votes of a call without a deadline end, in node timeouts after its other restarts. On a
-/// busy node, one vote could otherwise take four more.
-const SPLIT_ROUNDS: u32 = 5;
-
 /// The restarts of one call.
 pub(super) struct Restarts {
     limits: Limits,
@@ -27,8 +25,8 @@ pub(super) struct Restarts {
     splits: SplitVotes,
     /// The contention error of the split vote that the latest attempt has repeated.
     split_error: Option<Error>,
-    /// When that repetition stops waiting for nodes.
-    vote_deadline: Option<Instant>,
+    /// The node timeout of the latest split vote.
+    node_timeout: Duration,
 }
 
 impl Restarts {
@@ -40,16 +38,24 @@ impl Restarts {
             has_reconnected: false,
             splits: SplitVotes::default(),
             split_error: None,
-            vote_deadline: None,
+            node_timeout: Duration::ZERO,
         }
     }
 
     /// Returns the limits of the next attempt.
-    pub(super) fn next_limits(&mut self) -> Limits {
+    pub(super) fn next_limits(&self) -> Limits {
+        let after_split = || self.splits.deadline(clock::now(), self.node_timeout);
         Limits {
-            deadline: self.limits.deadline.or(self.vote_deadline.take()),
+            deadline: self.limits.deadline.or_else(after_split),
             ..self.limits
         }
+    }
+
+    /// Returns until when the call may decide on an attempt beyond its limits (G12).
+    pub(super) fn retry_until(&self) -> Instant {
+        self.splits
+            .retry_until(self.node_timeout)
+            .unwrap_or(Instant::MAX)
     }
 
     /// Returns true, possibly after a short wait, if the `failed` attempt must be repeated.
@@ -66,6 +72,9 @@ impl Restarts {
             .filter(|_| failed.is_less_specific(&self.limits))
         {
             failed.error = error;
+        }
+        if is_last {
+            self.splits.count_from(failed.began);
         }
         if clock::now() < self.deadline {
             if failed.is_outdated
@@ -89,23 +98,20 @@ impl Restarts {
             return false;
         };
         let (nodes, times) = (&failed.view_nodes, (failed.began, clock::now()));
-        let node_timeout = nodes.node_timeout(self.limits.ttl);
+        self.node_timeout = nodes.node_timeout(self.limits.ttl);
         // Another attempt must have time to finish.
         let latest = self.limits.answer_by().map_or(Instant::MAX, |limit| {
             limit.max(self.deadline) - failed.elapsed()
         });
         match self
             .splits
-            .record(&denied, times, latest, node_timeout, rand::random())
+            .record(&denied, times, latest, self.node_timeout, rand::random())
         {
             SplitStep::RetryAt(time) => {
                 let is_in_time = time < latest;
                 if is_in_time {
                     self.split_error = Some(failed.error.clone());
                     clock::sleep_until(time).await;
-                    // A caller that was stalled still gets a whole node timeout.
-                    let end = self.deadline + SPLIT_ROUNDS * node_timeout;
-                    self.vote_deadline = Some(end.max(clock::now() + node_timeout));
                 }
                 is_in_time
             }

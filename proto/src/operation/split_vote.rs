@@ -12,8 +12,11 @@ use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, VoterSet};
 use crate::time::Instant;
 
-/// How long a call repeats split votes, in node timeouts. With the last vote, it ends within about eight.
+/// How long a call repeats split votes, in node timeouts.
 const MAX_RETRY_ROUNDS: f64 = 5.5;
+
+/// When its last vote ends, in node timeouts. On a busy node, that vote could otherwise take four.
+const MAX_ROUNDS: u32 = 7;
 
 /// A vote that seems to have taken this many node timeouts has waited for its caller.
 const STALLED_VOTE_ROUNDS: u32 = 3;
@@ -64,10 +67,32 @@ pub struct SplitVotes {
     /// The start of the vote that first saw each entry, oldest first. Its end would include the wait for a
     /// silent replica.
     seen: Vec<(Entry, Instant)>,
+    /// How many votes have been repeated.
     count: u32,
+    /// The time from which the limits count.
+    start: Option<Instant>,
 }
 
 impl SplitVotes {
+    /// Makes the limits count from an attempt that `began` at this time, unless they count already.
+    /// That attempt may be repeated for another reason before any vote is split.
+    pub fn count_from(&mut self, began: Instant) {
+        self.start.get_or_insert(began);
+    }
+
+    /// Returns until when a call that has repeated a vote may decide on any further attempt.
+    pub fn retry_until(&self, node_timeout: Duration) -> Option<Instant> {
+        let start = self.start.filter(|_| self.count > 0)?;
+        Some(start + node_timeout.mul_f64(MAX_RETRY_ROUNDS))
+    }
+
+    /// Returns when such an attempt stops waiting for nodes, if it starts at `now`. A caller that was
+    /// stalled still gets a whole node timeout.
+    pub fn deadline(&self, now: Instant, node_timeout: Duration) -> Option<Instant> {
+        let start = self.start.filter(|_| self.count > 0)?;
+        Some((start + MAX_ROUNDS * node_timeout).max(now + node_timeout))
+    }
+
     /// Records a vote that ran from `began` to `now`. The caller has time for another one that starts
     /// before `latest`. `random` is as in [`Backoff::wait`].
     pub fn record(
@@ -78,6 +103,13 @@ impl SplitVotes {
         node_timeout: Duration,
         random: u32,
     ) -> SplitStep {
+        let span = node_timeout.mul_f64(MAX_RETRY_ROUNDS);
+        let start = self.start.get_or_insert(began);
+        // Only a stalled caller is out of time before its first repetition.
+        if self.count == 0 && now >= *start + span {
+            *start = now;
+        }
+        let end = *start + span;
         if now >= began + STALLED_VOTE_ROUNDS * node_timeout {
             began = now;
         }
@@ -95,7 +127,6 @@ impl SplitVotes {
             return SplitStep::Held;
         }
         let first = self.seen.first().map_or(began, |it| it.1);
-        let end = first + node_timeout.mul_f64(MAX_RETRY_ROUNDS);
         if now >= end {
             return SplitStep::Undecided;
         }
@@ -138,7 +169,15 @@ mod tests {
     /// Returns the step after `votes`, each with its rival, start and end. The node timeout is 1 s, and
     /// every delay is the longest.
     fn after(votes: &[(u128, u64, u64)], latest: Instant) -> SplitStep {
-        let (mut splits, mut step) = (SplitVotes::default(), SplitStep::Undecided);
+        record_all(&mut SplitVotes::default(), votes, latest)
+    }
+
+    fn record_all(
+        splits: &mut SplitVotes,
+        votes: &[(u128, u64, u64)],
+        latest: Instant,
+    ) -> SplitStep {
+        let mut step = SplitStep::Undecided;
         for &(rival, began, ended) in votes {
             let holder = CurrentHolder::new(Token::new(rival, None).holder(), None);
             let denied = Denied {
@@ -181,6 +220,21 @@ mod tests {
             after(&[(1, 0, 1_000), (1, 1_005, 2_005)], Instant::MAX),
             SplitStep::Held
         );
+    }
+
+    #[test]
+    fn a_restart_or_a_slow_first_vote_counts_toward_the_limits() {
+        let node_timeout = Duration::from_secs(1);
+        for first_vote in [(1, 1_900, 2_900), (1, 0, 3_500)] {
+            let mut splits = SplitVotes::default();
+            splits.count_from(at(0));
+            assert_eq!(splits.retry_until(node_timeout), None);
+            assert_eq!(splits.deadline(at(0), node_timeout), None);
+            let step = record_all(&mut splits, &[first_vote, (2, 4_500, 5_500)], Instant::MAX);
+            assert_eq!(step, SplitStep::Undecided);
+            assert_eq!(splits.deadline(at(4_500), node_timeout), Some(at(7_000)));
+            assert_eq!(splits.deadline(at(9_000), node_timeout), Some(at(10_000)));
+        }
     }
 
     #[test]

@@ -109,7 +109,10 @@ impl AcquirePermitCall {
                 // Callers that keep colliding are better served together, in the lane.
                 let prefers_lane =
                     *attempts > 1 && self.limits.deadline.is_some() && !self.is_out_of_time();
-                if prefers_lane || !picks.is_due(&call, self.weight, &refused).await {
+                if prefers_lane
+                    || clock::now() >= restarts.retry_until()
+                    || !picks.is_due(&call, self.weight, &refused).await
+                {
                     return Err(refused.failed.error);
                 }
                 *attempts += 1;

@@ -2,6 +2,7 @@
 
 use futures_util::{StreamExt, stream};
 use redis::{Commands, cmd};
+use ringlock::proto::lease::{RecallId, Token};
 use ringlock::proto::node::message::Request;
 use ringlock::{Change, Key, Router};
 use ringlock_test_support::{
@@ -21,6 +22,23 @@ fn plant(cluster: &Cluster, index: usize, name: &str) {
     let () = server(cluster, index)
         .client()
         .set_ex(name, token, 60)
+        .unwrap();
+}
+
+/// Writes an entry of `rival` to a node in memory, unless the key is taken there.
+async fn plant_in_memory(
+    cluster: &Cluster,
+    index: usize,
+    router: &Router,
+    key: &str,
+    rival: Token,
+) {
+    let mut request = node::acquire(key, 0);
+    if let Request::Acquire { view, token, .. } = &mut request {
+        (*view, *token) = (router.view().id(), rival);
+    }
+    node::ask(cluster.memory(index), request, 1000 * TEST_TIMEOUT)
+        .await
         .unwrap();
 }
 
@@ -67,13 +85,14 @@ async fn a_split_vote_stays_contention_if_the_deadline_cuts_its_repetition_short
         let cluster = Cluster::start(Arm::Memory, 3);
         let router = patient_router(&cluster).await;
         for index in 0..2 {
-            let mut rival = node::acquire(KEY, index as u128 + 1);
-            if let Request::Acquire { view, .. } = &mut rival {
-                *view = router.view().id();
-            }
-            node::ask(cluster.memory(index), rival, 1000 * TEST_TIMEOUT)
-                .await
-                .unwrap();
+            plant_in_memory(
+                &cluster,
+                index,
+                &router,
+                KEY,
+                Token::new(index as u128 + 1, None),
+            )
+            .await;
         }
         (0..3).for_each(|index| cluster.memory(index).set_delay(ms(10)));
         let began = tokio::time::Instant::now();
@@ -108,13 +127,7 @@ async fn two_try_locks_beside_a_silent_replica_find_a_winner_in_time() {
     let mut undecided = 0;
     for head_start in 20..120 {
         let key = format!("job/{head_start}");
-        let mut earlier = node::acquire(&key, 1);
-        if let Request::Acquire { view, .. } = &mut earlier {
-            *view = first.view().id();
-        }
-        node::ask(cluster.memory(1), earlier, 1000 * TEST_TIMEOUT)
-            .await
-            .unwrap();
+        plant_in_memory(&cluster, 1, &first, &key, Token::new(1, None)).await;
         let late_call = async {
             tokio::time::sleep(ms(head_start)).await;
             cluster.memory(1).delete(&Key::new(&key).unwrap());
@@ -127,6 +140,37 @@ async fn two_try_locks_beside_a_silent_replica_find_a_winner_in_time() {
         undecided += usize::from(results.0.is_err() && results.1.is_err());
     }
     assert!(undecided <= 10, "{undecided} of 100 had no winner");
+}
+
+/// The rivals' leases may be idle, which usually earns a try-lock one more attempt (I4).
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_lasting_split_ends_a_try_lock_within_seven_node_timeouts() {
+    let (cluster, node_timeout) = (Cluster::start(Arm::Memory, 3), ms(150));
+    let builder = cluster.builder().replicas(3).ttl(ms(3_000));
+    let router = builder.node_timeout(node_timeout).connect().await.unwrap();
+    cluster.memory(2).hang();
+    let rivals = async {
+        for random in 1.. {
+            cluster.memory(0).delete(&Key::new(KEY).unwrap());
+            let rival = Token::recallable(random, None, Some(RecallId::from_random(1)));
+            plant_in_memory(&cluster, 0, &router, KEY, rival).await;
+            tokio::time::sleep(ms(20)).await;
+        }
+    };
+    let calls = async {
+        for _ in 0..30 {
+            let began = tokio::time::Instant::now();
+            router.try_acquire(KEY).await.unwrap_err();
+            let rounds = began.elapsed().div_duration_f64(node_timeout);
+            assert!((5.0..=7.0).contains(&rounds), "{rounds} node timeouts");
+        }
+    };
+    tokio::select! {
+        biased;
+        () = rivals => unreachable!("the rivals never stop"),
+        () = calls => {}
+    }
 }
 
 #[tokio::test]
