@@ -16,7 +16,7 @@
 //!   ([`Queue::withdraw`]) or the release joins `ordinary` behind it.
 //! - The index of an acquire in `ordinary` is its `QueuePosition::number` minus `popped`. A removal from the
 //!   middle therefore leaves a `None`, and `vacant` counts those.
-//! - `expires` is no later than any queued deadline.
+//! - `expires` is no later than any queued deadline, and `block_deadlines` no later than any in their blocks.
 //!
 //! # Locking
 //!
@@ -41,6 +41,9 @@ pub(crate) const MAX_BATCH: usize = 64;
 /// The capacity of each line except `releases`. Further requests are refused.
 const MAX_LINE: usize = 65_536;
 
+/// How many consecutive sequence numbers of `ordinary` form a *block*. A power of two, because they wrap.
+const BLOCK_LEN: usize = 32;
+
 /// How many empty vectors are kept for reuse: one per batch that can be in flight.
 const MAX_SPARE: usize = congestion::MAX_DISTANT_BATCHES as usize;
 
@@ -62,6 +65,9 @@ pub(crate) struct Queue {
     popped: usize,
     /// How many elements of `ordinary` are `None`.
     vacant: usize,
+    /// A lower bound of the deadlines in each block of `ordinary`, from the one that `popped` is in. Under
+    /// overload some request times out every millisecond, which must not take a scan of the whole line.
+    block_deadlines: VecDeque<Instant>,
     /// The acquires in `ordinary`, by the random bits of their tokens.
     acquires_by_token: HashMap<u128, QueuePosition, BuildHasherDefault<IdentityHasher>>,
     /// No request has an earlier deadline.
@@ -169,8 +175,28 @@ impl Queue {
             Line::Urgent => self.urgent.push_back(pending),
             Line::Extends => self.extends.push_back(pending),
             Line::Releases => self.releases.push_back(pending),
-            Line::Ordinary => self.ordinary.push_back(Some(pending)),
+            Line::Ordinary => self.push_ordinary(pending),
         }
+    }
+
+    #[inline]
+    fn push_ordinary(&mut self, pending: PendingRequest) {
+        let block = (self.popped % BLOCK_LEN + self.ordinary.len()) / BLOCK_LEN;
+        match self.block_deadlines.get_mut(block) {
+            Some(earliest) => *earliest = pending.deadline.min(*earliest),
+            None => self.block_deadlines.push_back(pending.deadline),
+        }
+        self.ordinary.push_back(Some(pending));
+    }
+
+    /// Removes the first element of `ordinary`, which must have one.
+    #[inline]
+    fn advance(&mut self) -> Option<PendingRequest> {
+        self.popped = self.popped.wrapping_add(1);
+        if self.popped.is_multiple_of(BLOCK_LEN) {
+            self.block_deadlines.pop_front();
+        }
+        self.ordinary.pop_front()?
     }
 
     /// Records what [`Self::withdraw`] needs to know about `request`.
@@ -224,8 +250,7 @@ impl Queue {
     /// The first request in the ordinary line.
     fn oldest(&mut self) -> Option<&PendingRequest> {
         while self.ordinary.front().is_some_and(Option::is_none) {
-            self.ordinary.pop_front();
-            self.popped = self.popped.wrapping_add(1);
+            self.advance();
             self.vacant -= 1;
         }
         self.ordinary.front()?.as_ref()
@@ -253,8 +278,7 @@ impl Queue {
         if let Some(random) = self.oldest()?.request.acquirer().map(Token::random) {
             self.acquires_by_token.remove(&random);
         }
-        self.popped = self.popped.wrapping_add(1);
-        self.ordinary.pop_front()?
+        self.advance()
     }
 
     /// Removes the oldest acquire if more than a batch of them is queued, and a reply at
@@ -315,13 +339,6 @@ impl Queue {
             return expired;
         }
         let mut earliest = Instant::MAX;
-        let mut is_awaited = |pending: &mut PendingRequest| {
-            let is_awaited = pending.is_awaited(now, heard_at);
-            if is_awaited {
-                earliest = earliest.min(pending.deadline);
-            }
-            is_awaited
-        };
         for line in [
             &mut self.again,
             &mut self.urgent,
@@ -329,25 +346,48 @@ impl Queue {
             &mut self.releases,
         ] {
             line.retain_mut(|pending| {
-                let stays = is_awaited(pending);
-                if !stays {
+                let stays = pending.is_awaited(now, heard_at);
+                if stays {
+                    earliest = earliest.min(pending.deadline);
+                } else {
                     expired.push(std::mem::take(pending));
                 }
                 stays
             });
         }
-        // The other requests must keep their indexes.
-        for place in &mut self.ordinary {
-            if let Some(late) = place.take_if(|pending| !is_awaited(pending)) {
+        for block in 0..self.block_deadlines.len() {
+            if self.block_deadlines[block] <= now {
+                self.expire_block(block, now, heard_at, &mut expired);
+            }
+            earliest = earliest.min(self.block_deadlines[block]);
+        }
+        self.expires = earliest;
+        expired
+    }
+
+    /// Moves the requests of `block` that have timed out to `expired`. The others keep their indexes.
+    fn expire_block(
+        &mut self,
+        block: usize,
+        now: Instant,
+        heard_at: Instant,
+        expired: &mut Vec<PendingRequest>,
+    ) {
+        let end = (block + 1) * BLOCK_LEN - self.popped % BLOCK_LEN;
+        let indexes = end.saturating_sub(BLOCK_LEN)..end.min(self.ordinary.len());
+        let mut earliest = Instant::MAX;
+        for place in self.ordinary.range_mut(indexes) {
+            if let Some(late) = place.take_if(|pending| !pending.is_awaited(now, heard_at)) {
                 if let Some(token) = late.request.acquirer() {
                     self.acquires_by_token.remove(&token.random());
                 }
                 expired.push(late);
                 self.vacant += 1;
+            } else if let Some(pending) = place {
+                earliest = earliest.min(pending.deadline);
             }
         }
-        self.expires = earliest;
-        expired
+        self.block_deadlines[block] = earliest;
     }
 
     fn track_deadline(&mut self, deadline: Instant) {
@@ -542,6 +582,33 @@ mod tests {
         assert_eq!((queue.len(), queue.expires()), (2, Some(at(7))));
         let left: Vec<_> = queue.take_all().map(|pending| pending.request).collect();
         assert_eq!(left, [release("d"), acquire("b")]);
+    }
+
+    /// Compares the queue with a plain list, across blocks and a wrap of the sequence numbers.
+    #[test]
+    fn every_acquire_of_a_long_line_expires_on_time() {
+        let mut queue = Queue {
+            popped: usize::MAX - 100,
+            ..Queue::default()
+        };
+        let mut expected = Vec::new();
+        for now in 0..2_000 {
+            // The line drains between two floods.
+            for random in (3 * now..3 * now + 3).filter(|_| now % 1_000 < 500) {
+                let deadline = now + 1 + random * 7_919 % 401;
+                queue.push(pending(acquire_by("a", random.into()), deadline));
+                expected.push(at(deadline));
+            }
+            if let Some(sent) = queue.pop() {
+                assert_eq!(sent.deadline, expected.remove(0));
+            }
+            let expired = queue.expire(at(now), Instant::default());
+            let due = expected.extract_if(.., |deadline| *deadline <= at(now));
+            assert!(expired.iter().map(|it| it.deadline).eq(due), "at {now}");
+            assert_eq!(queue.len(), expected.len());
+            assert!(queue.expires().is_none_or(|next| next > at(now)));
+        }
+        assert!(queue.block_deadlines.len() <= 1);
     }
 
     #[test]
