@@ -18,6 +18,9 @@ use crate::telemetry::stats::Counters;
 /// How often the timers of ended leases are looked for. Each keeps its lease in memory.
 const PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How many due items are loaded into the CPU's cache at a time.
+const PREFETCH_LEN: usize = 32;
+
 /// An item that the scheduler runs when it is due.
 pub(crate) trait Due: fmt::Debug + Send + Sync {
     /// Runs the item. Returns when it is due again, or `None` if it is done.
@@ -96,7 +99,7 @@ impl Scheduler {
                 timer_queue.on_view_change(now);
             }
             while let Some(items) = timer_queue.take_due(now) {
-                for item in items {
+                for item in prefetched(items) {
                     if let Some(due) = Arc::clone(&item).run(now) {
                         timer_queue.add(due, item);
                     }
@@ -114,6 +117,20 @@ impl Scheduler {
             clock::within(due, self.wake.notified()).await;
         }
     }
+}
+
+/// Iterates over `items`, and reads a few of them ahead. With a million leases, each is a cache miss.
+/// Plain reads wait for memory together, whereas the atomic operations of [`Due::run`] wait in turn.
+fn prefetched(items: Vec<Arc<dyn Due>>) -> impl Iterator<Item = Arc<dyn Due>> {
+    let mut items = items.into_iter();
+    (0_usize..).map_while(move |index| {
+        if index.is_multiple_of(PREFETCH_LEN) {
+            for item in items.as_slice().iter().take(PREFETCH_LEN) {
+                std::hint::black_box(Arc::strong_count(item));
+            }
+        }
+        items.next()
+    })
 }
 
 /// Items grouped by due time. Renewal times are rounded, so that many items share one. With a
