@@ -126,6 +126,8 @@ fn next_sleep(deadline: Instant) -> Option<Duration> {
 }
 
 /// Runs `future` with an optional deadline. Returns `None` on timeout.
+///
+/// The returned future has room for `future` twice, so pin a large one first.
 pub(crate) async fn within<F: Future>(deadline: Option<Instant>, future: F) -> Option<F::Output> {
     let Some(deadline) = deadline else {
         return Some(future.await);

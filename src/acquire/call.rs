@@ -25,6 +25,7 @@
 //! This module holds no mutex itself. A call takes its local turn first, then its place in the FIFO
 //! queue, then, for one attempt at a time, a permit of the batch's concurrency limit.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -346,7 +347,7 @@ impl AcquireCall<'_> {
                 let goes_on = match until.filter(|_| error.is_transient()) {
                     Some(_) if is_news => true,
                     Some(until) => {
-                        let wait = waiter.wait(&mut pacer, view_nodes, conflict, until);
+                        let wait = pin!(waiter.wait(&mut pacer, view_nodes, conflict, until));
                         call.leases.suspended(wait).await?
                     }
                     None => false,

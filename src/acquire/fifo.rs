@@ -235,7 +235,8 @@ impl<'a> Waiter<'a> {
             () = stops_competing => {}
             is_due = pacer.wait(life, view_nodes, keys, conflict, deadline) => return is_due,
         }
-        clock::within(deadline, self.wait_for_turn(view_nodes)).await;
+        // Boxed, so that the many calls that wait out an overload stay small.
+        clock::within(deadline, Box::pin(self.wait_for_turn(view_nodes))).await;
         deadline.is_none_or(|deadline| clock::now() < deadline)
     }
 

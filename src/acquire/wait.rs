@@ -26,6 +26,7 @@
 
 mod watches;
 
+use std::pin::pin;
 use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
@@ -397,7 +398,7 @@ impl RetryPacer {
     ) -> bool {
         // A newer view may move the key to other nodes. Register before checking, or a view change
         // or shutdown between the two steps would be missed.
-        let mut left = std::pin::pin!(view_nodes.view_changed.notified());
+        let mut left = pin!(view_nodes.view_changed.notified());
         left.as_mut().enable();
         if view_nodes.newest().is_some() || life.check().is_err() {
             return true;
@@ -424,7 +425,7 @@ impl RetryPacer {
                 }
             };
             let event = self
-                .wait_for_event(conflict, freed, free_at, deadline)
+                .wait_for_event(conflict, pin!(freed), free_at, deadline)
                 .await;
             if event != Some(WatchEvent::Lost) {
                 return deadline.is_none_or(|deadline| clock::now() < deadline);

@@ -1,6 +1,7 @@
 //! Decides whether a call lets other processes go first, because its own process has just held the
 //! key (PROTOCOL U3). This affects only fairness.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use crate::acquire::call::{AcquireCall, Turn};
@@ -75,12 +76,16 @@ impl<'a> AcquireCall<'a> {
                 if let Some(ticket) = turn {
                     ticket.failed(&self.queue_error(&QueueHistory::Held));
                 }
-                clock::within(self.limits.deadline, waiter.wait_for_turn(&view_nodes)).await;
+                clock::within(
+                    self.limits.deadline,
+                    pin!(waiter.wait_for_turn(&view_nodes)),
+                )
+                .await;
             } else if let Some(pause) = pause {
                 yield_key(pause, self.limits.deadline).await;
             }
         };
-        leases.suspended(wait).await?;
+        leases.suspended(pin!(wait)).await?;
         Ok(waiter)
     }
 

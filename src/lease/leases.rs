@@ -167,6 +167,8 @@ impl Leases {
     ///
     /// # Errors
     /// [`Error::Closed`]: the router was closed before the wait ended.
+    ///
+    /// The returned future has room for `wait` twice, so pin a large one first.
     pub(crate) async fn suspended<T>(&self, wait: impl Future<Output = T>) -> Result<T, Error> {
         let suspended = self.active_calls.suspend();
         let output = wait.await;

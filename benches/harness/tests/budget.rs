@@ -84,6 +84,9 @@ const LEASE_BYTES: usize = 560;
 /// The most bytes of a caller that waits for a lease of its own process.
 const WAITER_BYTES: usize = 800;
 
+/// The most bytes of a caller that waits between two attempts.
+const RETRYING_CALL_BYTES: usize = 3_000;
+
 /// The most bytes that a connection keeps after a burst.
 const AFTER_BURST_BYTES: usize = 8_000;
 
@@ -125,6 +128,11 @@ fn budgets_are_kept() {
         ("lease", lease, LEASE_BYTES),
         ("waiter", waiter, WAITER_BYTES),
         (
+            "retrying call",
+            runtime.block_on(retrying()),
+            RETRYING_CALL_BYTES,
+        ),
+        (
             "past burst",
             runtime.block_on(after_burst()),
             AFTER_BURST_BYTES,
@@ -160,6 +168,25 @@ async fn at_rest() -> (usize, usize) {
     }
     let waiter = each(&region) + size_of_val(&waiters[0]);
     (lease, waiter)
+}
+
+/// Returns the bytes of a call that waits for a stopped server, on average.
+async fn retrying() -> usize {
+    let (servers, router) = cost::start(1, 1).await.unwrap();
+    drop(servers);
+    router.try_acquire("warm").await.unwrap_err();
+    let mut calls = Vec::with_capacity(COUNTED_AT_REST);
+    let mut context = Context::from_waker(Waker::noop());
+    let region = Region::new(ALLOCATOR);
+    for key in 0..COUNTED_AT_REST as u64 {
+        let mut call = router.acquire(key).into_future();
+        while router.stats().waiting == key {
+            assert!(Pin::new(&mut call).poll(&mut context).is_pending());
+            tokio::task::yield_now().await;
+        }
+        calls.push(call);
+    }
+    each(&region)
 }
 
 /// Returns the bytes that a connection still occupies because of a burst that is over.
