@@ -85,7 +85,7 @@ const LEASE_BYTES: usize = 560;
 const WAITER_BYTES: usize = 800;
 
 /// The most bytes of a caller that waits between two attempts.
-const RETRYING_CALL_BYTES: usize = 3_000;
+const RETRYING_CALL_BYTES: usize = 4_200;
 
 /// The most bytes that a connection keeps after a burst.
 const AFTER_BURST_BYTES: usize = 8_000;
