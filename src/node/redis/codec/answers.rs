@@ -10,7 +10,7 @@ use smallvec::smallvec;
 
 use crate::node::redis::codec::capabilities::DeleteIf;
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
-use crate::node::redis::codec::decode::{ReplyAction, decode, not_released};
+use crate::node::redis::codec::decode::{Actions, ReplyAction, decode, not_released};
 use crate::node::redis::codec::request::PendingRequest;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, reply_len};
@@ -141,7 +141,8 @@ fn read(kind: GroupKind, request: Request, replies: &str) -> ReplyAction {
         ..PendingRequest::default()
     };
     let group = CommandGroup::new(kind, vec![request], Instant::default());
-    let mut actions = decode(&group, replies.as_bytes()).unwrap();
+    let mut actions = Actions::new();
+    decode(&group, replies.as_bytes(), &mut actions).unwrap();
     actions.remove(0)
 }
 

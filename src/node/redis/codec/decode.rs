@@ -40,7 +40,7 @@ use ReplyAction::Answer as Is;
 /// Decodes a script's reply for one key.
 type ReadKey = fn(&Request, &mut Replies<'_>) -> Option<Answer>;
 
-/// One action per request of a group, in order.
+/// One action per request of a group, in order. It is too large to move, so decoders fill it in place.
 pub(crate) type Actions = SmallVec<[ReplyAction; 16]>;
 
 /// Checks that a script's reply is a list of `len` that starts with the mark, and returns the rest.
@@ -56,17 +56,18 @@ fn is_mark(value: Value<'_>, reply_mark: u32) -> bool {
     value == Value::Bulk(itoa::Buffer::new().format(reply_mark).as_bytes())
 }
 
-/// Decodes one action per request. Unlike collecting into an `Option`, this allocates only once.
+/// Decodes one action per request.
 #[inline]
 fn for_each(
     requests: &[PendingRequest],
+    actions: &mut Actions,
     mut read: impl FnMut(&PendingRequest) -> Option<ReplyAction>,
-) -> Option<Actions> {
-    let mut actions = Actions::with_capacity(requests.len());
+) -> Option<()> {
+    actions.reserve_exact(requests.len());
     for pending in requests {
         actions.push(read(pending)?);
     }
-    Some(actions)
+    Some(())
 }
 
 /// The same error for all requests.
@@ -75,11 +76,15 @@ fn for_all(requests: &[PendingRequest], error: &NodeError) -> Actions {
     refused.collect()
 }
 
-/// Decodes the replies to a group.
+/// Decodes the replies to a group into `actions`, which must be empty.
 ///
 /// # Errors
 /// The replies do not fit the requests, so later ones cannot be trusted either (B10).
-pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, NodeError> {
+pub(crate) fn decode(
+    group: &CommandGroup,
+    replies: &[u8],
+    actions: &mut Actions,
+) -> Result<(), NodeError> {
     let requests = &group.requests;
     // Separate commands are refused one by one.
     let is_whole = !matches!(
@@ -92,38 +97,45 @@ pub(crate) fn decode(group: &CommandGroup, replies: &[u8]) -> Result<Actions, No
         && is_whole
         && let Some(error) = ErrorReply::first(replies)
     {
-        return Ok(for_all(requests, &error.explain_state()));
+        *actions = for_all(requests, &error.explain_state());
+        return Ok(());
     }
     let values = Replies::new(replies);
     let asks_readers = matches!(
         group.kind,
         GroupKind::AcquireScript(_) | GroupKind::Extend(_)
     );
-    let scripted = |read: ReadKey| {
+    let scripted = |actions: &mut Actions, read: ReadKey| {
         let answers = marked(replies, 2, group.reply_mark)?;
-        batch(requests, Replies::new(answers), asks_readers, read)
+        batch(requests, Replies::new(answers), asks_readers, read, actions)
     };
     let (what, read) = match &group.kind {
-        GroupKind::AcquireCommands(view, slots) => {
-            ("ACQUIRE", set(requests, *view, slots, false, values))
-        }
-        GroupKind::AcquireTogether(view, slots) => {
-            ("ACQUIRE", set(requests, *view, slots, true, values))
-        }
+        GroupKind::AcquireCommands(view, slots) => (
+            "ACQUIRE",
+            set(requests, *view, slots, false, values, actions),
+        ),
+        GroupKind::AcquireTogether(view, slots) => (
+            "ACQUIRE",
+            set(requests, *view, slots, true, values, actions),
+        ),
         GroupKind::AcquireScript(_) | GroupKind::AcquireShared(_) => {
-            ("ACQUIRE", scripted(|_, values| acquired(values)))
+            ("ACQUIRE", scripted(actions, |_, values| acquired(values)))
         }
-        GroupKind::AcquireAny(_) => ("ACQUIRE_ANY", scripted(|_, values| acquired_any(values))),
+        GroupKind::AcquireAny(_) => (
+            "ACQUIRE_ANY",
+            scripted(actions, |_, values| acquired_any(values)),
+        ),
         GroupKind::Extend(_) => (
             "EXTEND",
-            all_kept(group, replies).or_else(|| scripted(|_, values| extended(values))),
+            all_kept(group, replies, actions)
+                .or_else(|| scripted(actions, |_, values| extended(values))),
         ),
-        GroupKind::Ask(Some(_)) => ("a request", scripted(asked)),
-        GroupKind::Ask(None) => ("a request", scripted(asked_in_any_view)),
+        GroupKind::Ask(Some(_)) => ("a request", scripted(actions, asked)),
+        GroupKind::Ask(None) => ("a request", scripted(actions, asked_in_any_view)),
         GroupKind::ReleaseScript | GroupKind::ReleaseShared => {
-            ("RELEASE", releases(group, replies))
+            ("RELEASE", releases(group, replies, actions))
         }
-        GroupKind::ReleaseCommands(_) => ("RELEASE", deleted(requests, values)),
+        GroupKind::ReleaseCommands(_) => ("RELEASE", deleted(requests, values, actions)),
         GroupKind::Control
         | GroupKind::Found
         | GroupKind::Remaining(_)
@@ -142,7 +154,8 @@ fn batch(
     mut values: Replies<'_>,
     asks_readers: bool,
     read: ReadKey,
-) -> Option<Actions> {
+    actions: &mut Actions,
+) -> Option<()> {
     let action = |answer: Answer| match answer {
         Err(error) if asks_readers && error.kind() == NodeErrorKind::WrongType => {
             ReplyAction::AskReaders
@@ -150,13 +163,12 @@ fn batch(
         answer => Is(answer),
     };
     match values.next()? {
-        Value::List(len) if len == requests.len() => for_each(requests, |pending| {
+        Value::List(len) if len == requests.len() => for_each(requests, actions, |pending| {
             read(&pending.request, &mut values).map(action)
         }),
         Value::Bulk(serving) => {
             let serving = served(serving)?;
-            let stale = requests.iter().map(|_| Is(Ok(Reply::Stale(serving))));
-            Some(stale.collect())
+            for_each(requests, actions, |_| Some(Is(Ok(Reply::Stale(serving)))))
         }
         _ => None,
     }
@@ -170,7 +182,8 @@ fn set(
     slots: &[(FenceCounterId, u64)],
     are_together: bool,
     mut values: Replies<'_>,
-) -> Option<Actions> {
+    actions: &mut Actions,
+) -> Option<()> {
     let found = values;
     let sets = if are_together { 1 } else { requests.len() };
     for _ in 0..sets {
@@ -181,7 +194,7 @@ fn set(
     for (_, taken) in slots {
         let last = match values.next()? {
             Value::Int(last) => u64::try_from(last).ok()?,
-            Value::Error(line) => return Some(damaged(requests, line)),
+            Value::Error(line) => return damaged(requests, line, actions),
             _ => return None,
         };
         counts.push((last.checked_sub(*taken)?, last));
@@ -190,7 +203,7 @@ fn set(
         Value::Bulk(id) if view.is(id) => Some(view),
         Value::Bulk(id) => served(id)?,
         Value::Nil => None,
-        Value::Error(line) => return Some(damaged(requests, line)),
+        Value::Error(line) => return damaged(requests, line, actions),
         _ => return None,
     };
     let is_served = serving == Some(view);
@@ -200,9 +213,9 @@ fn set(
     } else {
         None
     };
-    let mut counts = counts.into_iter();
+    let mut counts = counts.iter().copied();
     let (mut counter, mut last) = (0, 0);
-    for_each(requests, |pending| {
+    for_each(requests, actions, |pending| {
         let Request::Acquire { token, count, .. } = &pending.request else {
             return None;
         };
@@ -227,8 +240,9 @@ fn set(
 }
 
 /// Fails all requests because a command on ringlock's own state has failed.
-fn damaged(requests: &[PendingRequest], line: &[u8]) -> Actions {
-    for_all(requests, &ErrorReply::parse(line).explain_state())
+fn damaged(requests: &[PendingRequest], line: &[u8], actions: &mut Actions) -> Option<()> {
+    let error = ErrorReply::parse(line).explain_state();
+    for_each(requests, actions, |_| Some(Is(Err(error.clone()))))
 }
 
 fn resolve(
@@ -251,20 +265,28 @@ fn resolve(
 }
 
 /// Decodes the single count by which `extend.lua` reports that it kept all keys.
-fn all_kept(group: &CommandGroup, replies: &[u8]) -> Option<Actions> {
+fn all_kept(group: &CommandGroup, replies: &[u8], actions: &mut Actions) -> Option<()> {
     let count = Replies::new(marked(replies, 2, group.reply_mark)?).int()?;
     let counter = u64::try_from(count).ok()?;
-    for_each(&group.requests, |_| Some(Is(Ok(Reply::Kept { counter }))))
+    for_each(&group.requests, actions, |_| {
+        Some(Is(Ok(Reply::Kept { counter })))
+    })
 }
 
 /// Decodes the reply of a release script.
-fn releases(group: &CommandGroup, replies: &[u8]) -> Option<Actions> {
+fn releases(group: &CommandGroup, replies: &[u8], actions: &mut Actions) -> Option<()> {
     let requests = &group.requests;
     if is_mark_alone(replies, group.reply_mark) {
-        return Some(requests.iter().map(|_| Is(Ok(Reply::Released))).collect());
+        return for_each(requests, actions, |_| Some(Is(Ok(Reply::Released))));
     }
     let answers = Replies::new(marked(replies, 2, group.reply_mark)?);
-    batch(requests, answers, false, |_, values| released(values))
+    batch(
+        requests,
+        answers,
+        false,
+        |_, values| released(values),
+        actions,
+    )
 }
 
 /// Returns true for the bare mark, by which a script reports that it released all keys.
@@ -284,7 +306,11 @@ pub(crate) fn release(replies: &[u8], reply_mark: u32) -> Option<Answer> {
 }
 
 /// Decodes the replies to DELIFEQ or DELEX.
-fn deleted(requests: &[PendingRequest], mut values: Replies<'_>) -> Option<Actions> {
+fn deleted(
+    requests: &[PendingRequest],
+    mut values: Replies<'_>,
+    actions: &mut Actions,
+) -> Option<()> {
     let read = |pending: &PendingRequest| {
         Some(match values.next()? {
             Value::Int(1) => Is(Ok(Reply::Released)),
@@ -298,7 +324,7 @@ fn deleted(requests: &[PendingRequest], mut values: Replies<'_>) -> Option<Actio
             _ => return None,
         })
     };
-    for_each(requests, read)
+    for_each(requests, actions, read)
 }
 
 /// The answer to a release that found no entry of its own, by a GET that
@@ -350,7 +376,9 @@ mod tests {
         });
         let group = CommandGroup::new(kind, requests.into(), Instant::default());
         let refused = |error| for_all(&group.requests, &error);
-        decode(&group, replies.as_bytes())
+        let mut actions = Actions::new();
+        decode(&group, replies.as_bytes(), &mut actions)
+            .map(|()| actions)
             .unwrap_or_else(refused)
             .into_vec()
     }

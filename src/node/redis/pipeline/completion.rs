@@ -230,20 +230,16 @@ fn batch(
     answers: &mut Completions,
 ) -> Result<(), NodeError> {
     let refusal = server.clock.refusal();
-    let decoded = decode::decode(&group, replies).and_then(|actions| {
-        if !server.dialect.literal {
-            count(&group, &actions, &mut completion.count)?;
-        }
-        Ok(actions)
-    });
-    let actions = match decoded {
-        Ok(actions) => actions,
-        Err(error) => {
-            let replies = group.requests.into_iter().map(|pending| pending.reply);
-            answers.extend(replies.map(|reply| (reply, Err(error.clone()))));
-            return Err(error);
-        }
-    };
+    let mut actions = decode::Actions::new();
+    let mut decoded = decode::decode(&group, replies, &mut actions);
+    if decoded.is_ok() && !server.dialect.literal {
+        decoded = count(&group, &actions, &mut completion.count);
+    }
+    if let Err(error) = decoded {
+        let replies = group.requests.into_iter().map(|pending| pending.reply);
+        answers.extend(replies.map(|reply| (reply, Err(error.clone()))));
+        return Err(error);
+    }
     completion.served = served(&group.kind, &actions).or(completion.served);
     let mut shared = Vec::new();
     let are_together = matches!(group.kind, GroupKind::AcquireTogether(..));
@@ -255,7 +251,7 @@ fn batch(
     let mut holders = Vec::new();
     let mut requests = group.requests;
     debug_assert_eq!(requests.len(), actions.len());
-    for (pending, action) in requests.iter_mut().zip(actions) {
+    for (pending, action) in requests.iter_mut().zip(actions.drain(..)) {
         let answer = match action {
             // E6: WRONGTYPE means either a set of readers or foreign data.
             ReplyAction::AskReaders => {

@@ -175,18 +175,20 @@ impl Queue {
             Line::Urgent => self.urgent.push_back(pending),
             Line::Extends => self.extends.push_back(pending),
             Line::Releases => self.releases.push_back(pending),
-            Line::Ordinary => self.push_ordinary(pending),
+            Line::Ordinary => {
+                self.track_block_deadline(pending.deadline);
+                self.ordinary.push_back(Some(pending));
+            }
         }
     }
 
-    #[inline]
-    fn push_ordinary(&mut self, pending: PendingRequest) {
+    /// Records the `deadline` of the request that joins `ordinary` next.
+    fn track_block_deadline(&mut self, deadline: Instant) {
         let block = (self.popped % BLOCK_LEN + self.ordinary.len()) / BLOCK_LEN;
         match self.block_deadlines.get_mut(block) {
-            Some(earliest) => *earliest = pending.deadline.min(*earliest),
-            None => self.block_deadlines.push_back(pending.deadline),
+            Some(earliest) => *earliest = deadline.min(*earliest),
+            None => self.block_deadlines.push_back(deadline),
         }
-        self.ordinary.push_back(Some(pending));
     }
 
     /// Removes the first element of `ordinary`, which must have one.
