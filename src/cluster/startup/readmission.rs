@@ -12,6 +12,7 @@ use crate::cluster::control::fan_out::await_usual_handshakes;
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
+use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::transition::{Goal, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::time::Instant;
@@ -20,7 +21,20 @@ use crate::runtime::exit::Flush;
 
 /// Keeps the reconciler running, even if the router is dropped.
 struct DueSteps {
-    _membership: Arc<Membership>,
+    membership: Arc<Membership>,
+}
+
+impl DueSteps {
+    /// Has the reconciler take a step. Returns true if another one may be due at once.
+    async fn take_next(&self) -> bool {
+        let nodes = self.membership.current();
+        // A poll would give up on a distant member that is still reconnecting.
+        await_usual_handshakes(nodes.handles()).await;
+        let has_more = nodes.refresh.poll(None).await.is_some_and(|it| it.has_more);
+        // An exclusion by an earlier check replaces that connection again (C10), so the poll may have missed it.
+        let view = &self.membership.current().view;
+        has_more || view.id() != nodes.view.id() && is_exclusion(view)
+    }
 }
 
 impl Flush for DueSteps {
@@ -67,22 +81,18 @@ impl FirstStep {
     /// Has the reconciler take the further steps that need no wait, beside the router's calls.
     pub(crate) fn follow_up(self, membership: Arc<Membership>, executor: &Executor) {
         let nodes = membership.current();
-        let steps = Arc::new(DueSteps {
-            _membership: membership,
-        });
+        let steps = Arc::new(DueSteps { membership });
         let (running, deadline) = (nodes.refresh.begin_first_steps(), deadline(&nodes));
         executor.exit_work.add(Arc::downgrade(&steps) as _);
         executor.spawn(async move {
             let work = async {
                 let mut has_more = self.has_more.await.unwrap_or(false);
                 while has_more {
-                    // A poll would give up on a distant member that is still reconnecting.
-                    await_usual_handshakes(nodes.handles()).await;
-                    has_more = nodes.refresh.poll(None).await.is_some_and(|it| it.has_more);
+                    has_more = steps.take_next().await;
                 }
             };
             clock::within(Some(deadline), work).await;
-            drop((nodes, steps, running));
+            drop((steps, running));
         });
     }
 }
