@@ -340,8 +340,10 @@ impl AcquireCall<'_> {
                 }
                 let (view_nodes, conflict) = (&failed.view_nodes, &failed.conflict);
                 // W2: a writer that first meets readers retries at once, to set its intent. Until
-                // then, new readers are admitted and could starve the writer.
+                // then, new readers are admitted and could starve the writer. A try-lock does not
+                // wait for readers.
                 let is_news = conflict.are_readers()
+                    && !call.retry.is_one_try()
                     && !std::mem::replace(&mut waits_for_readers, true)
                     && !call.is_shared();
                 let goes_on = match until.filter(|_| error.is_transient()) {

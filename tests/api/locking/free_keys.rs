@@ -2,7 +2,7 @@
 
 use futures_util::{StreamExt, stream};
 use redis::{Commands, cmd};
-use ringlock::proto::lease::{RecallId, Token};
+use ringlock::proto::lease::{Mode, RecallId, Token};
 use ringlock::proto::node::message::Request;
 use ringlock::{Change, Key, Router};
 use ringlock_test_support::{
@@ -170,6 +170,20 @@ async fn a_lasting_split_ends_a_try_lock_within_seven_node_timeouts() {
         biased;
         () = rivals => unreachable!("the rivals never stop"),
         () = calls => {}
+    }
+}
+
+/// A reader's failed attempt has left an entry on one replica.
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_try_lock_recalls_an_idle_lease_beside_the_entry_of_a_reader() {
+    for index in 0..3 {
+        let cluster = Cluster::start(Arm::Memory, 3);
+        let (owner, rival) = (cluster.router(3).await, cluster.router(3).await);
+        let reader = Token::new(1, None).in_mode(Mode::Shared);
+        plant_in_memory(&cluster, index, &owner, KEY, reader).await;
+        drop(owner.acquire(KEY).retain(ms(3_000)).await.unwrap());
+        drop(rival.try_acquire(KEY).await.unwrap());
     }
 }
 
