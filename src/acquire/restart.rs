@@ -1,8 +1,6 @@
 //! Repeats an attempt whose failure says nothing about the key. Such a *restart* does not count
 //! toward the call's attempts, or `try_acquire` would fail on a free key.
 
-use std::time::Duration;
-
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::retry::Limits;
 use crate::clock;
@@ -25,8 +23,6 @@ pub(super) struct Restarts {
     splits: SplitVotes,
     /// The contention error of the split vote that the latest attempt has repeated.
     split_error: Option<Error>,
-    /// The node timeout of the latest split vote.
-    node_timeout: Duration,
 }
 
 impl Restarts {
@@ -38,13 +34,12 @@ impl Restarts {
             has_reconnected: false,
             splits: SplitVotes::default(),
             split_error: None,
-            node_timeout: Duration::ZERO,
         }
     }
 
     /// Returns the limits of the next attempt.
     pub(super) fn next_limits(&self) -> Limits {
-        let after_split = || self.splits.deadline(clock::now(), self.node_timeout);
+        let after_split = || self.splits.deadline(clock::now());
         Limits {
             deadline: self.limits.deadline.or_else(after_split),
             ..self.limits
@@ -53,9 +48,7 @@ impl Restarts {
 
     /// Returns until when the call may decide on an attempt beyond its limits (G12).
     pub(super) fn retry_until(&self) -> Instant {
-        self.splits
-            .retry_until(self.node_timeout)
-            .unwrap_or(Instant::MAX)
+        self.splits.retry_until().unwrap_or(Instant::MAX)
     }
 
     /// Returns true, possibly after a short wait, if the `failed` attempt must be repeated.
@@ -98,14 +91,14 @@ impl Restarts {
             return false;
         };
         let (nodes, times) = (&failed.view_nodes, (failed.began, clock::now()));
-        self.node_timeout = nodes.node_timeout(self.limits.ttl);
+        let node_timeout = nodes.node_timeout(self.limits.ttl);
         // Another attempt must have time to finish.
         let latest = self.limits.answer_by().map_or(Instant::MAX, |limit| {
             limit.max(self.deadline) - failed.elapsed()
         });
         match self
             .splits
-            .record(&denied, times, latest, self.node_timeout, rand::random())
+            .record(&denied, times, latest, node_timeout, rand::random())
         {
             SplitStep::RetryAt(time) => {
                 let is_in_time = time < latest;

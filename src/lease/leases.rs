@@ -165,10 +165,10 @@ impl Leases {
     /// Awaits `wait` in a counted call that owns no key. The call does not count meanwhile, so a
     /// waiter that nobody polls does not delay a shutdown.
     ///
+    /// The returned future has room for `wait` twice, so pin a large one first.
+    ///
     /// # Errors
     /// [`Error::Closed`]: the router was closed before the wait ended.
-    ///
-    /// The returned future has room for `wait` twice, so pin a large one first.
     pub(crate) async fn suspended<T>(&self, wait: impl Future<Output = T>) -> Result<T, Error> {
         let suspended = self.active_calls.suspend();
         let output = wait.await;

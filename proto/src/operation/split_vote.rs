@@ -71,6 +71,8 @@ pub struct SplitVotes {
     count: u32,
     /// The time from which the limits count.
     start: Option<Instant>,
+    /// The node timeout of the latest vote.
+    node_timeout: Duration,
 }
 
 impl SplitVotes {
@@ -81,16 +83,16 @@ impl SplitVotes {
     }
 
     /// Returns until when a call that has repeated a vote may decide on any further attempt.
-    pub fn retry_until(&self, node_timeout: Duration) -> Option<Instant> {
+    pub fn retry_until(&self) -> Option<Instant> {
         let start = self.start.filter(|_| self.count > 0)?;
-        Some(start + node_timeout.mul_f64(MAX_RETRY_ROUNDS))
+        Some(start + self.node_timeout.mul_f64(MAX_RETRY_ROUNDS))
     }
 
     /// Returns when such an attempt stops waiting for nodes, if it starts at `now`. A caller that was
     /// stalled still gets a whole node timeout.
-    pub fn deadline(&self, now: Instant, node_timeout: Duration) -> Option<Instant> {
+    pub fn deadline(&self, now: Instant) -> Option<Instant> {
         let start = self.start.filter(|_| self.count > 0)?;
-        Some((start + MAX_ROUNDS * node_timeout).max(now + node_timeout))
+        Some((start + MAX_ROUNDS * self.node_timeout).max(now + self.node_timeout))
     }
 
     /// Records a vote that ran from `began` to `now`. The caller has time for another one that starts
@@ -103,6 +105,7 @@ impl SplitVotes {
         node_timeout: Duration,
         random: u32,
     ) -> SplitStep {
+        self.node_timeout = node_timeout;
         let span = node_timeout.mul_f64(MAX_RETRY_ROUNDS);
         let start = self.start.get_or_insert(began);
         // Only a stalled caller is out of time before its first repetition.
@@ -224,16 +227,15 @@ mod tests {
 
     #[test]
     fn a_restart_or_a_slow_first_vote_counts_toward_the_limits() {
-        let node_timeout = Duration::from_secs(1);
         for first_vote in [(1, 1_900, 2_900), (1, 0, 3_500)] {
             let mut splits = SplitVotes::default();
             splits.count_from(at(0));
-            assert_eq!(splits.retry_until(node_timeout), None);
-            assert_eq!(splits.deadline(at(0), node_timeout), None);
+            assert_eq!(splits.retry_until(), None);
+            assert_eq!(splits.deadline(at(0)), None);
             let step = record_all(&mut splits, &[first_vote, (2, 4_500, 5_500)], Instant::MAX);
             assert_eq!(step, SplitStep::Undecided);
-            assert_eq!(splits.deadline(at(4_500), node_timeout), Some(at(7_000)));
-            assert_eq!(splits.deadline(at(9_000), node_timeout), Some(at(10_000)));
+            assert_eq!(splits.deadline(at(4_500)), Some(at(7_000)));
+            assert_eq!(splits.deadline(at(9_000)), Some(at(10_000)));
         }
     }
 

@@ -241,8 +241,8 @@ fn set(
 
 /// Fails all requests because a command on ringlock's own state has failed.
 fn damaged(requests: &[PendingRequest], line: &[u8], actions: &mut Actions) -> Option<()> {
-    let error = ErrorReply::parse(line).explain_state();
-    for_each(requests, actions, |_| Some(Is(Err(error.clone()))))
+    *actions = for_all(requests, &ErrorReply::parse(line).explain_state());
+    Some(())
 }
 
 fn resolve(
