@@ -571,7 +571,8 @@ async fn no_acquire_is_sent_again_behind_its_release() {
         let options = || RedisOptions::default().encoding(Encoding::Script);
         drop(serving(&url, options()).await);
         for (round, first) in [acquire("k", 1), extend("k", 2)].into_iter().enumerate() {
-            let node = RedisNode::new(&url, options()).unwrap();
+            // On this runtime, no reply is read between two submits.
+            let node = RedisNode::on_current_runtime(&url, options()).unwrap();
             ask(&node, Request::Document, LONG).await.unwrap();
             let mut admin = server.client();
             // RELEASE is the only script that the server has.
@@ -622,7 +623,8 @@ async fn a_swap_and_a_restore_keep_their_order_after_a_script_flush() {
     let server = RedisServer::start();
     drop(serving(&server.url(), RedisOptions::default()).await);
     let flushed = async || {
-        let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
+        // On this runtime, no reply is read between two submits.
+        let node = RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).unwrap();
         ask(&node, acquire("k", 1), LONG).await.unwrap();
         run(&mut server.client(), &["SCRIPT FLUSH"]);
         node
