@@ -389,6 +389,19 @@ mod tests {
             client
         }
 
+        /// Waits until the listener is gone. The proxy must end every connection until then.
+        fn await_refusal(&self) {
+            let deadline = Instant::now() + REPLY_TIMEOUT;
+            loop {
+                match self.try_connect().map_err(|error| error.kind()) {
+                    Ok(mut client) => expect_end(&mut client),
+                    Err(ErrorKind::NotFound | ErrorKind::ConnectionRefused) => return,
+                    Err(other) => panic!("{other}"),
+                }
+                assert!(Instant::now() < deadline, "it still listens");
+            }
+        }
+
         /// Waits until the server has this many bytes.
         fn await_received(&self, bytes: usize) {
             let deadline = Instant::now() + REPLY_TIMEOUT;
@@ -497,17 +510,7 @@ mod tests {
         expect(&mut client, b"hello");
         echo.proxy.set(Mode::Cut);
         expect_end(&mut client);
-        let refused = |echo: &Echo| match echo.try_connect() {
-            Ok(mut client) => expect_end(&mut client),
-            Err(error) => assert!(
-                matches!(
-                    error.kind(),
-                    ErrorKind::NotFound | ErrorKind::ConnectionRefused
-                ),
-                "{error}"
-            ),
-        };
-        refused(&echo);
+        echo.await_refusal();
         echo.proxy.set(Mode::Pass);
         let deadline = Instant::now() + REPLY_TIMEOUT;
         while echo.try_connect().is_err() {
@@ -519,7 +522,7 @@ mod tests {
         client.write_all(b"0123").unwrap();
         expect(&mut client, b"01");
         expect_end(&mut client);
-        refused(&echo);
+        echo.await_refusal();
     }
 
     #[test]
