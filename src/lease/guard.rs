@@ -442,28 +442,29 @@ impl Guard {
         Ok(self.end().await)
     }
 
-    /// Ends the lease for this holder. Returns the reason if it had already ended.
-    fn leave(&mut self, now: Instant) -> Option<Loss> {
+    /// Ends the lease for this holder. Returns the reason if it had already ended, and whether this
+    /// was its last holder.
+    fn leave(&mut self, now: Instant) -> (Option<Loss>, bool) {
         self.attempts = 0;
         let loss = self.lease.check(now);
         // Emit first, so that this event precedes the next holder's.
         events::released(&self.lease.key, self.fence);
-        self.lease.leave(now);
-        loss
+        (loss, self.lease.leave(now))
     }
 
-    /// Ends the lease and waits for the nodes' replies to the release.
+    /// Ends the lease for this holder. The last holder waits for the nodes' replies to the release.
     async fn end(mut self) -> (Released, Option<Loss>) {
         let now = clock::now();
         let lease = Arc::clone(&self.lease);
-        let loss = self.leave(now);
-        let limit = now + 2 * lease.view_nodes.node_timeout(lease.ttl);
-        let outcome = poll_fn(|context| lease.poll_released(context));
-        let outcome = match self.lifecycle().await_tasks(outcome, limit).await {
-            // No release was sent: the entries are kept, or other readers still hold them.
-            Some(None) => None,
-            Some(outcome) => outcome,
-            None => Some(ReleaseOutcome::UNANSWERED),
+        let (loss, is_last) = self.leave(now);
+        // `None` if the entries are kept, or other readers still hold them.
+        let outcome = if is_last {
+            let limit = now + 2 * lease.view_nodes.node_timeout(lease.ttl);
+            let outcome = poll_fn(|context| lease.poll_released(context));
+            let outcome = self.lifecycle().await_tasks(outcome, limit).await;
+            outcome.unwrap_or(Some(ReleaseOutcome::UNANSWERED))
+        } else {
+            None
         };
         // A lease that has ended locally is too late, even if the nodes still had its entries.
         if loss.is_some() {

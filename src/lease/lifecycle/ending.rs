@@ -75,16 +75,18 @@ impl Lease {
         loss.filter(|_| loss != why)
     }
 
-    /// Removes one holder. Readers may share a lease, so only the last holder ends it (W6).
-    pub(crate) fn leave(self: &Arc<Self>, now: Instant) {
+    /// Removes one holder. Readers may share a lease, so only the last holder ends it (W6). Returns
+    /// true for that holder.
+    pub(crate) fn leave(self: &Arc<Self>, now: Instant) -> bool {
         if !self.sharing.leave() {
-            return;
+            return false;
         }
         let counters = &self.context.counters;
         match self.end(Some(Loss::Released), now) {
             None => counters.released_in_time.increment(),
             Some(_) => counters.released_too_late.increment(),
         }
+        true
     }
 
     /// Reports an ended lease if it was lost, and cleans up.

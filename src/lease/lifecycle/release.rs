@@ -60,6 +60,7 @@ impl Lease {
     }
 
     /// Polls the release's outcome. Yields `None` if no release was sent, because the entries stay.
+    /// Only the last holder may poll, because the release wakes a single task.
     pub(crate) fn poll_released(&self, context: &Context<'_>) -> Poll<Option<ReleaseOutcome>> {
         if self.context.lifecycle.origin.is_forked_child() {
             return Poll::Ready(Some(ReleaseOutcome::UNANSWERED));

@@ -89,6 +89,24 @@ async fn a_writer_is_not_starved_by_readers() {
     .await;
 }
 
+/// The first reader finds the lease expired, so both leave while its release is in flight.
+#[tokio::test]
+async fn readers_that_release_together_all_return() {
+    everywhere(async |cluster, replicas, what| {
+        let router = cluster.router_on_this_thread(replicas).await;
+        let read = |ttl| router.acquire(KEY).shared().ttl(ms(ttl));
+        let readers = [read(1_000).await.unwrap(), read(100).await.unwrap()];
+        assert_eq!(router.stats().reused, 1, "{what}");
+        std::thread::sleep(readers[0].remaining() + ms(1));
+        let releases: JoinSet<_> = readers.into_iter().map(Guard::release).collect();
+        let results = timeout(TEST_TIMEOUT, releases.join_all()).await;
+        for released in results.expect(what) {
+            assert_eq!(released.unwrap(), Released::TooLate, "{what}");
+        }
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn readers_of_one_process_need_one_lease() {
     everywhere(async |cluster, replicas, what| {
