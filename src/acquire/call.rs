@@ -25,6 +25,7 @@
 //! This module holds no mutex itself. A call takes its local turn first, then its place in the FIFO
 //! queue, then, for one attempt at a time, a permit of the batch's concurrency limit.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +50,7 @@ use crate::proto::lease::Key;
 use crate::proto::lease_record::state::LeaseState;
 use crate::proto::operation::acquire::{Denied, Grant};
 use crate::proto::time::Instant;
+use crate::runtime::wake;
 use crate::telemetry::events;
 use crate::telemetry::stats::CallMetrics;
 
@@ -220,22 +222,50 @@ impl AcquireCall<'_> {
         );
         let (must_queue, pause) = (self.must_queue(turn), self.pause(turn));
         // Boxed: few calls have to let other processes go first.
-        let waiter = if must_queue || pause.is_some() {
-            Some(Box::pin(self.yield_to_others(turn, must_queue, pause)).await?)
-        } else {
-            None
-        };
-        match self.attempt(self.waits_for_local_readers()).await {
-            Ok(won) => {
-                if let Some(mut waiter) = waiter {
-                    waiter.on_granted();
-                }
-                events::attempts(1);
-                Ok(self.call.guard(won))
+        let (failed, waiter) = if must_queue || pause.is_some() {
+            let mut waiter = Box::pin(self.yield_to_others(turn, must_queue, pause)).await?;
+            let waits_for_readers = self.waits_for_local_readers();
+            match Box::pin(self.attempt_after_wait(&mut waiter, 1, waits_for_readers)).await {
+                Ok(guard) => return Ok(guard),
+                Err(failed) => (failed, Some(waiter)),
             }
-            // Boxed, so that the retry state does not enlarge an uncontended call's future.
-            Err(failed) => Box::pin(self.retry(turn, failed, waiter)).await,
+        } else {
+            match self.attempt(self.waits_for_local_readers()).await {
+                Ok(won) => {
+                    events::attempts(1);
+                    return Ok(self.call.guard(won));
+                }
+                Err(failed) => (failed, None),
+            }
+        };
+        // Boxed, so that the retry state does not enlarge an uncontended call's future.
+        Box::pin(self.retry(turn, failed, waiter)).await
+    }
+
+    /// Makes attempt number `attempts` of a call that has waited for other processes.
+    async fn attempt_after_wait(
+        &self,
+        waiter: &mut Waiter<'_>,
+        attempts: u32,
+        waits_for_readers: bool,
+    ) -> Result<Guard, Box<FailedAttempt>> {
+        let mut attempt = pin!(self.attempt(waits_for_readers));
+        let mut was_pending = false;
+        let won = poll_fn(|context| {
+            let polled = attempt.as_mut().poll(context);
+            was_pending |= polled.is_pending();
+            polled
+        })
+        .await?;
+        waiter.on_granted();
+        events::attempts(attempts);
+        let guard = self.call.guard(won).after(attempts);
+        // The router's thread has ended the wait. A reply that came before the first poll has not
+        // woken the caller again, inside its own runtime.
+        if !was_pending {
+            wake::after_remote_wake().await;
         }
+        Ok(guard)
     }
 
     /// Returns true if the call will wait for readers of this process. A writer can then set its
@@ -365,12 +395,11 @@ impl AcquireCall<'_> {
                 limits: restarts.next_limits(),
                 ..*self
             };
-            failed = match next.attempt(waits_for_readers).await {
-                Ok(won) => {
-                    waiter.on_granted();
-                    events::attempts(attempts);
-                    return Ok(call.guard(won).after(attempts));
-                }
+            failed = match next
+                .attempt_after_wait(&mut waiter, attempts, waits_for_readers)
+                .await
+            {
+                Ok(guard) => return Ok(guard),
                 Err(failed) => failed,
             };
         }
