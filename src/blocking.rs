@@ -82,7 +82,7 @@ impl Router {
     /// # Errors
     /// Like [`connect`](Self::connect).
     pub fn build(builder: RouterBuilder) -> Result<Self, Error> {
-        BackgroundRuntime::start(builder, RouterBuilder::connect).map(Self::from_runtime)
+        BackgroundRuntime::connect(builder).map(Self::from_runtime)
     }
 
     /// Returns a router at once, and connects in the background; see
@@ -99,8 +99,7 @@ impl Router {
     /// # Errors
     /// Like [`connect_lazy`](Self::connect_lazy).
     pub fn build_lazy(builder: RouterBuilder) -> Result<Self, Error> {
-        BackgroundRuntime::start(builder, async |builder| builder.connect_lazy())
-            .map(Self::from_runtime)
+        BackgroundRuntime::connect_lazy(builder).map(Self::from_runtime)
     }
 
     /// Checks that the router can lock, for a health endpoint.

@@ -48,6 +48,8 @@
 //! | [`rebalancer`] | adding, removing and replacing nodes |
 //!
 #![doc = concat!("Rust ", env!("CARGO_PKG_RUST_VERSION"), " or newer, on Unix systems and Windows. Tested on Linux; see the [platforms](guide::guarantees#platforms).")]
+// clippy.toml lists the calls that can block.
+#![cfg_attr(not(any(test, fuzzing)), warn(clippy::disallowed_methods))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(not(any(unix, windows)))]

@@ -1,7 +1,7 @@
 //! The router: the client of a cluster, and the entry point for every kind of lock.
 
 pub(crate) mod builder;
-mod connector;
+pub(crate) mod connector;
 mod health;
 
 use std::fmt;
@@ -23,6 +23,7 @@ use crate::error::Error;
 use crate::lease::closing::shutdown::ShutdownReport;
 use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
+use crate::lease::resume::Resume;
 use crate::lease::scoped::{Fallible, WithError};
 use crate::proto::lease::IntoKey;
 use crate::proto::membership::view::View;
@@ -133,6 +134,7 @@ impl Router {
     /// Cancel safe.
     #[doc(alias("health", "is_ready", "ping"))]
     pub async fn check_ready(&self) -> Result<(), Error> {
+        let _resume = Resume::on_return();
         self.leases.connected(None).await?;
         health::check(&self.leases).await
     }
@@ -453,6 +455,7 @@ impl Router {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn inspect(&self, key: impl IntoKey) -> Result<Option<HeldKey>, Error> {
+        let _resume = Resume::on_return();
         let key = self.leases.check_key(key)?;
         self.leases.inspect(&key).await
     }
@@ -547,6 +550,7 @@ impl Router {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn drained(&self) -> bool {
+        let _resume = Resume::on_return();
         self.leases.drained().await
     }
 
@@ -590,6 +594,7 @@ impl Router {
     /// A dropped call has still closed the router. It revokes nothing before its timeout.
     #[doc(alias = "close")]
     pub async fn graceful_shutdown(&self, timeout: Duration) -> ShutdownReport {
+        let _resume = Resume::on_return();
         let report = self.leases.graceful_shutdown(timeout).await;
         self.finish_first_steps().await;
         report
@@ -607,6 +612,7 @@ impl Router {
     /// # Cancel safety
     /// A dropped call has still closed the router.
     pub async fn shutdown(self) -> bool {
+        let _resume = Resume::on_return();
         let is_released = self.leases.shutdown().await;
         self.finish_first_steps().await;
         is_released

@@ -5,13 +5,13 @@ pub(crate) mod application;
 pub(crate) mod executor;
 pub(crate) mod exit;
 pub(crate) mod fork;
+pub(crate) mod helper;
 pub(crate) mod identity_hasher;
 pub(crate) mod lifecycle;
-pub(crate) mod output;
 pub(crate) mod random;
 pub(crate) mod shrink;
+mod signals;
 pub(crate) mod stripes;
-pub(crate) mod task;
 pub(crate) mod thread;
 #[cfg_attr(
     not(feature = "redis"),

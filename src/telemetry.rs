@@ -11,6 +11,7 @@ pub(crate) mod hot_keys;
 pub(crate) mod metric_names;
 pub(crate) mod metrics;
 pub(crate) mod notice;
+pub(crate) mod span;
 pub(crate) mod stats;
 
 pub use hot_keys::HotKey;

@@ -447,6 +447,28 @@ fn proto_and_ring_are_pure() {
     assert_eq!(findings(&sources("ring/src"), impure), "");
 }
 
+/// Only `telemetry` keeps subscribers, loggers and recorders off the threads that renew.
+#[test]
+fn only_telemetry_calls_the_applications_observers() {
+    let observers = |source: &Source| {
+        let paths = source.paths.iter().filter(|path| path.len() > 1);
+        let crates = ["log", "metrics", "metrics_0_24", "tracing", "tracing_core"];
+        let paths = paths.filter(|path| crates.contains(&&*path[0]));
+        paths.map(|path| path.join("::")).collect::<Vec<_>>()
+    };
+    let mut users = library();
+    users.retain(|source| !observers(source).is_empty());
+    let users: Vec<_> = users.iter().map(|source| &source.path).collect();
+    let expected = [
+        "src/runtime/application.rs",
+        "src/telemetry/emit.rs",
+        "src/telemetry/events.rs",
+        "src/telemetry/span.rs",
+    ];
+    // `telemetry/handles.rs` names the `metrics` crates only as arguments of a macro.
+    assert_eq!(users, expected);
+}
+
 #[test]
 fn no_dependency_shows_in_a_public_signature() {
     let mut library = library();

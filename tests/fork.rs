@@ -13,6 +13,9 @@
     reason = "a test panics where it fails, and tells which scenes it played"
 )]
 
+#[path = "fork/threads.rs"]
+mod threads;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
@@ -71,12 +74,13 @@ struct Stage {
 }
 
 fn main() {
+    let scenes = [&SCENES, threads::SCENES].concat();
     if let Ok(name) = std::env::var("RINGLOCK_FORK_SCENE") {
         let stage = Stage {
             url: std::env::var("RINGLOCK_FORK_URL").unwrap(),
             directory: std::env::var("RINGLOCK_FORK_DIRECTORY").unwrap().into(),
         };
-        let scene = SCENES.iter().find(|(scene, _)| *scene == name);
+        let scene = scenes.iter().find(|(scene, _)| *scene == name);
         return scene.expect("a scene of this name").1(&stage);
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -85,7 +89,7 @@ fn main() {
         return;
     }
     if has_flag("--list") {
-        SCENES.iter().for_each(|(name, _)| println!("{name}: test"));
+        scenes.iter().for_each(|(name, _)| println!("{name}: test"));
         return;
     }
     if !cfg!(target_os = "linux") {
@@ -97,7 +101,7 @@ fn main() {
         .iter()
         .filter(|argument| !argument.starts_with('-'));
     let filters: Vec<&String> = filters.collect();
-    for (name, _) in SCENES {
+    for (name, _) in scenes {
         if filters.is_empty() || filters.iter().any(|filter| name.contains(&***filter)) {
             play(name, &shim);
             println!("test {name} ... ok");
@@ -466,7 +470,8 @@ fn routers_share_threads_and_leave_none(stage: &Stage) {
     };
     let routers: Vec<_> = (0..40).map(both_kinds).collect();
     wait_until(TEST_TIMEOUT, "the threads are shared", || {
-        count()[0] <= before[0] + 16
+        // Besides those that renew, there is one for the log and one for the metrics.
+        count()[0] <= before[0] + 16 + 2
     });
     drop(routers);
     wait_until(TEST_TIMEOUT, "threads, sockets and tasks are gone", || {

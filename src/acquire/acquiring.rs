@@ -4,13 +4,14 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use tracing::Span;
+use futures_util::future::BoxFuture;
 
 use crate::error::Error;
+use crate::lease::resume::SameProcess;
 use crate::proto::lease::Fence;
 use crate::runtime::fork::ProcessOrigin;
-use crate::runtime::task::{Boxed, SameProcess};
 use crate::telemetry::events;
+use crate::telemetry::span::CallSpan;
 
 /// A running acquire: the future of [`Acquire`](crate::Acquire),
 /// [`AcquireAll`](crate::AcquireAll) and [`AcquirePermit`](crate::AcquirePermit).
@@ -18,17 +19,17 @@ use crate::telemetry::events;
 /// # Cancel safety
 /// The same as for the acquire that it was made from.
 #[must_use = "an acquire does nothing until it is awaited"]
-pub struct Acquiring<T>(SameProcess<Boxed<Result<T, Error>>>);
+pub struct Acquiring<T>(SameProcess<BoxFuture<'static, Result<T, Error>>>);
 
 impl<T: 'static> Acquiring<T> {
     /// Wraps `work`, and records its result in `span` if the call is traced.
     pub(crate) fn new(
         origin: &ProcessOrigin,
-        span: Option<Span>,
+        span: Option<CallSpan>,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
         fence: fn(&T) -> Option<Fence>,
     ) -> Self {
-        let work: Boxed<_> = match span {
+        let work: BoxFuture<'static, _> = match span {
             None => Box::pin(work),
             Some(span) => Box::pin(events::traced(span, work, fence)),
         };

@@ -25,7 +25,6 @@
 //! This module holds no mutex itself. A call takes its local turn first, then its place in the FIFO
 //! queue, then, for one attempt at a time, a permit of the batch's concurrency limit.
 
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +49,6 @@ use crate::proto::lease::Key;
 use crate::proto::lease_record::state::LeaseState;
 use crate::proto::operation::acquire::{Denied, Grant};
 use crate::proto::time::Instant;
-use crate::runtime::wake;
 use crate::telemetry::events;
 use crate::telemetry::stats::CallMetrics;
 
@@ -249,23 +247,10 @@ impl AcquireCall<'_> {
         attempts: u32,
         waits_for_readers: bool,
     ) -> Result<Guard, Box<FailedAttempt>> {
-        let mut attempt = pin!(self.attempt(waits_for_readers));
-        let mut was_pending = false;
-        let won = poll_fn(|context| {
-            let polled = attempt.as_mut().poll(context);
-            was_pending |= polled.is_pending();
-            polled
-        })
-        .await?;
+        let won = self.attempt(waits_for_readers).await?;
         waiter.on_granted();
         events::attempts(attempts);
-        let guard = self.call.guard(won).after(attempts);
-        // The router's thread has ended the wait. A reply that came before the first poll has not
-        // woken the caller again, inside its own runtime.
-        if !was_pending {
-            wake::after_remote_wake().await;
-        }
-        Ok(guard)
+        Ok(self.call.guard(won).after(attempts))
     }
 
     /// Returns true if the call will wait for readers of this process. A writer can then set its

@@ -15,6 +15,9 @@ use crate::proto::lease::{Fence, IntoKey};
 /// An election; see [`Router::election`](crate::Router::election).
 ///
 /// A clone is another handle to the same election.
+///
+/// A deadlocked leader keeps its term, because ringlock's threads go on renewing it. Have a liveness
+/// probe restart the process, or use [`on_current_runtime`](crate::RouterBuilder::on_current_runtime).
 #[derive(Clone, Debug)]
 pub struct Election(Acquire);
 

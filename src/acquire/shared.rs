@@ -15,7 +15,7 @@ use crate::lease::reuse::readers::{ReadTerms, SharedKey};
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 use crate::proto::lease_record::state::LeaseState;
-use crate::runtime::task;
+use crate::runtime::wake;
 use crate::telemetry::stats::CallMetrics;
 
 impl Acquire {
@@ -70,9 +70,9 @@ impl Acquire {
             return Ok(guard);
         }
         let result = self.read_in_turn(acquire_call, &place, metrics).await;
-        // The next reader has been woken on this worker, which the caller may be about to block.
-        if result.is_ok() && place.turn.try_lock().is_err() {
-            task::requeue().await;
+        // The turn has passed to the next reader.
+        if place.turn.try_lock().is_err() {
+            wake::record_wake();
         }
         result.and_then(|guard| acquire_call.check_still_valid(&guard).map(|()| guard))
     }

@@ -8,13 +8,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_core::Stream;
+use futures_util::future::BoxFuture;
 
 use crate::acquire::inspect::HeldKey;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::leases::Leases;
+use crate::lease::resume::SameProcess;
 use crate::proto::lease::{Holder, Key};
-use crate::runtime::task::{Boxed, SameProcess};
 
 /// The polling interval for a key that is free, or whose nodes cannot notify. A watched key is
 /// polled too, because a watch may fail silently.
@@ -27,7 +28,7 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Holders {
     /// `None` once the stream has ended.
-    next: Option<SameProcess<Boxed<Step>>>,
+    next: Option<SameProcess<BoxFuture<'static, Step>>>,
 }
 
 /// An item, and the state that produces the next one.
@@ -78,9 +79,9 @@ impl Stream for Holders {
 }
 
 impl KeyWatch {
-    fn start(self) -> SameProcess<Boxed<Step>> {
+    fn start(self) -> SameProcess<BoxFuture<'static, Step>> {
         let origin = self.leases.lifecycle().origin.clone();
-        let step: Boxed<_> = Box::pin(self.step());
+        let step: BoxFuture<'static, _> = Box::pin(self.step());
         SameProcess::new(&origin, step, || (Err(Error::Forked), None))
     }
 

@@ -3,13 +3,17 @@
 use std::fmt;
 use std::sync::mpsc;
 
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::error::Error;
+use crate::lease::resume::return_to_caller;
+use crate::router::connector::Connector;
 use crate::router::{Router, RouterBuilder};
 use crate::runtime::executor::Executor;
-use crate::runtime::task::Boxed;
+use crate::runtime::exit::Flush;
+use crate::runtime::helper;
 
 /// An async router and the executor of its calls.
 pub(super) struct BackgroundRuntime {
@@ -18,16 +22,17 @@ pub(super) struct BackgroundRuntime {
 }
 
 impl BackgroundRuntime {
-    /// Creates a router by passing `builder` to `connect`.
-    pub(super) fn start<F: Future<Output = Result<Router, Error>> + Send + 'static>(
-        builder: RouterBuilder,
-        connect: impl FnOnce(RouterBuilder) -> F,
-    ) -> Result<Self, Error> {
-        // With the calls and the connections on one thread, a reply wakes only the caller.
-        let executor = Executor::on_one_thread()?;
-        let connecting = connect(builder.with_executor(executor.clone()));
-        // A slow progress callback must not delay the renewals of other routers.
-        let router = run_on(&Executor::on_private_thread()?, connecting)??;
+    /// Creates a router that has connected.
+    pub(super) fn connect(builder: RouterBuilder) -> Result<Self, Error> {
+        let (connector, router, executor) = create(builder)?;
+        run_on(&executor, connector.connect_in_task())??;
+        Ok(Self { router, executor })
+    }
+
+    /// Creates a router that connects in the background.
+    pub(super) fn connect_lazy(builder: RouterBuilder) -> Result<Self, Error> {
+        let (connector, router, executor) = create(builder)?;
+        connector.spawn()?;
         Ok(Self { router, executor })
     }
 
@@ -45,6 +50,13 @@ impl BackgroundRuntime {
     }
 }
 
+fn create(builder: RouterBuilder) -> Result<(Connector, Router, Executor), Error> {
+    // With the calls and the connections on one thread, a reply wakes only the caller.
+    let executor = Executor::on_one_thread()?;
+    let (connector, router) = builder.for_executor(executor.clone())?;
+    Ok((connector, router, executor))
+}
+
 fn run_on<T: Send + 'static>(
     executor: &Executor,
     work: impl Future<Output = T> + Send + 'static,
@@ -60,8 +72,9 @@ fn run_on<T: Send + 'static>(
 }
 
 /// Not generic, because a blocking channel takes much code for each type.
-fn run_boxed(executor: &Executor, work: Boxed<()>) -> Result<(), Error> {
-    // A call from a custom node or a `tracing` subscriber would wait for its own thread.
+#[expect(clippy::disallowed_methods, reason = "runs on its caller")]
+fn run_boxed(executor: &Executor, work: BoxFuture<'static, ()>) -> Result<(), Error> {
+    // A call from a custom node would wait for its own thread.
     if Handle::try_current().is_ok_and(|runtime| runtime.id() == executor.runtime().id()) {
         return Err(Error::Closed);
     }
@@ -72,7 +85,9 @@ fn run_boxed(executor: &Executor, work: Boxed<()>) -> Result<(), Error> {
         work.await;
         let _ = sender.send(());
     });
-    receiver.recv().map_err(|_| Error::Closed)
+    let ended = receiver.recv();
+    return_to_caller(false);
+    ended.map_err(|_| Error::Closed)
 }
 
 impl Drop for BackgroundRuntime {
@@ -82,6 +97,13 @@ impl Drop for BackgroundRuntime {
             router.finish_first_steps().await;
             router.drained().await
         });
+        // Without a runtime, this is the last step before the exit.
+        if let Some(log) = helper::SHARED
+            .running()
+            .filter(|_| !helper::must_not_block())
+        {
+            log.is_flushed(0);
+        }
     }
 }
 
@@ -97,11 +119,11 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_call_on_the_routers_own_thread_does_not_wait_for_itself() {
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_call_on_the_routers_own_thread_does_not_wait_for_itself() {
         let builder = RouterBuilder::in_memory(1).unwrap();
-        let home = Arc::new(BackgroundRuntime::start(builder, RouterBuilder::connect).unwrap());
-        let (own, other) = (Arc::clone(&home), Executor::on_private_thread().unwrap());
+        let home = Arc::new(BackgroundRuntime::connect(builder).unwrap());
+        let (own, other) = (Arc::clone(&home), Executor::on_current_runtime().unwrap());
         let nested = home.run(async move { (own.run(async {}), run_on(&other, async {})) });
         let (own, others) = nested.unwrap();
         assert!(matches!(own, Err(Error::Closed)), "{own:?}");

@@ -6,29 +6,46 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// A thread whose runtime lasts as long as this handle.
-pub(crate) type TimerThread = Arc<dyn AsRef<Handle> + Send + Sync>;
+/// One of ringlock's threads, whose runtime lasts as long as this value.
+pub(crate) trait TimerThread: Send + Sync {
+    /// Returns `None` in a forked child, which has no copy of the thread.
+    fn runtime(&self) -> Option<&Handle>;
+}
 
-/// Returns one of ringlock's threads, if any is running. Set when the first one starts.
-pub(crate) static FIND_THREAD: OnceLock<fn() -> Option<TimerThread>> = OnceLock::new();
+/// Not a mutex, which a fork could leave locked.
+static THREADS: ArcSwapOption<Vec<Weak<dyn TimerThread>>> = ArcSwapOption::const_empty();
+
+/// Sets the threads that may drive timers.
+pub(crate) fn set_threads(threads: Vec<Weak<dyn TimerThread>>) {
+    THREADS.store(Some(Arc::new(threads)));
+}
+
+/// Returns the running thread with the fewest users.
+fn find_thread() -> Option<Arc<dyn TimerThread>> {
+    let threads = THREADS.load();
+    let running = threads.as_ref()?.iter().filter_map(Weak::upgrade);
+    running.min_by_key(Arc::strong_count)
+}
 
 /// Sleeps for `span`, or less if the task moves to another runtime, as when it outlives a test.
 pub(super) async fn sleep(span: Duration) {
     let (runtime, thread) = {
         let runtime = Handle::current();
-        let find = FIND_THREAD
-            .get()
-            .filter(|_| runtime.runtime_flavor() != RuntimeFlavor::CurrentThread);
-        (runtime.id(), find.and_then(|find| find()))
+        let has_workers = runtime.runtime_flavor() != RuntimeFlavor::CurrentThread;
+        (runtime.id(), has_workers.then(find_thread).flatten())
     };
     let mut timer = pin!({
-        let _entered = thread.as_deref().map(|thread| thread.as_ref().enter());
+        let _entered = thread
+            .as_ref()
+            .and_then(|it| it.runtime())
+            .map(Handle::enter);
         tokio::time::sleep(span)
     });
     poll_fn(|context| match Handle::try_current() {

@@ -13,6 +13,7 @@ use crate::cluster::registry::NodeRegistry;
 use crate::proto::membership::decision::Knowledge;
 use crate::proto::membership::view::View;
 use crate::runtime::fork::ProcessOrigin;
+use crate::runtime::helper::without_blocking;
 use crate::telemetry::events;
 use crate::telemetry::stats::Counters;
 
@@ -100,11 +101,12 @@ impl Membership {
         if nodes.view.id().epoch >= view.id().epoch {
             return;
         }
-        events::moved(nodes.view.id(), view.id(), view.next().is_some());
-        events::failover(&nodes.view, &view);
-        let meter = &self.counters.meter;
-        meter.moved(view.id(), view.next().is_some());
-        self.registry.retire(&view);
+        without_blocking(|| {
+            events::moved(nodes.view.id(), view.id(), view.next().is_some());
+            events::failover(&nodes.view, &view);
+            self.counters.meter.moved(view.id(), view.next().is_some());
+            self.registry.retire(&view);
+        });
         self.current
             .store(nodes.followed_by(Arc::new(view), handles));
         // Notify after the store, so that the woken waiters see the new view.

@@ -131,6 +131,7 @@ pub(crate) struct CredentialsFile {
 impl CredentialsFile {
     /// Reloads the file and returns the node's entry. An unreadable or invalid file gives `None`,
     /// because it may be in the middle of an update.
+    #[expect(clippy::disallowed_methods, reason = "listed in clippy.toml")]
     pub(crate) fn reload(&self) -> Option<NodeConfig> {
         let path = &self.file.path;
         if !path.is_file() || self.was_listed && !self.file.has_changed() {

@@ -25,6 +25,7 @@ impl Config {
     ///
     /// # Errors
     /// [`ConfigError`] with the file, the line and the problem there.
+    #[expect(clippy::disallowed_methods, reason = "listed in clippy.toml")]
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let path = path.as_ref();
         let text = File::open(path).and_then(|file| text_file::read(file, limits::MAX_FILE_SIZE));

@@ -11,6 +11,7 @@ pub(crate) struct Origin(Option<LoadedFile>);
 impl Origin {
     /// Records `path` if it is a regular file, since a pipe cannot be reread. The path is made
     /// absolute, because the working directory may change.
+    #[expect(clippy::disallowed_methods, reason = "part of a load")]
     pub(crate) fn from_path(path: &Path) -> Self {
         let path = path.is_file().then(|| absolute(path).ok());
         Self(path.flatten().map(|path| LoadedFile {
@@ -51,6 +52,7 @@ impl LoadedFile {
 }
 
 /// Returns the file's modification time and length.
+#[expect(clippy::disallowed_methods, reason = "part of a load")]
 fn version(path: &Path) -> Option<(SystemTime, u64)> {
     let metadata = path.metadata().ok()?;
     Some((metadata.modified().ok()?, metadata.len()))

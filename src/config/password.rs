@@ -1,6 +1,8 @@
 //! Passwords that may change while a router runs.
 
 use std::fmt;
+#[cfg(feature = "redis")]
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -49,15 +51,17 @@ type Provider = dyn Fn() -> Result<String, Problem> + Send + Sync;
 
 impl Password {
     /// Creates a password that is read from a file, ignoring surrounding whitespace and newlines.
+    /// If a read takes longer than a second, the last password is used.
     pub fn file(path: impl Into<PathBuf>) -> Self {
         Self(Source::File(path.into()))
     }
 
     /// Creates a password that is supplied by a callback.
     ///
-    /// `provide` is called for every connection, on a separate thread that has entered the
-    /// application's runtime. A slow call delays that connection, so prefer a value that other code
-    /// has already fetched. Its errors appear in messages, and must not contain secrets.
+    /// `provide` is called for every connection attempt; concurrent attempts share a call. It runs on a
+    /// separate thread, with the runtime and the signal mask of the code that created the router. A slow
+    /// call delays the connection, so prefer a value that other code has already fetched.
+    /// Its errors appear in messages, and must not contain secrets.
     pub fn from_fn(provide: impl Fn() -> Result<String, Problem> + Send + Sync + 'static) -> Self {
         Self(Source::Code(Arc::new(provide)))
     }
@@ -74,34 +78,45 @@ impl Password {
         matches!(self.0, Source::Code(_))
     }
 
-    /// Returns the current password, or a message that explains why it is unavailable.
+    /// Returns the password if it never changes, and so needs no read.
+    #[cfg(feature = "redis")]
+    pub(crate) fn fixed(&self) -> Option<&str> {
+        match &self.0 {
+            Source::Written(password) => Some(password),
+            _ => None,
+        }
+    }
+
+    /// Returns the current password, or a message that explains why it is unavailable. May block.
     #[cfg(feature = "redis")]
     pub(crate) fn get(&self) -> Result<String, String> {
         match &self.0 {
             Source::Written(password) => Ok(password.clone()),
             Source::File(path) => read(path),
             Source::Code(provide) => {
-                provide().map_err(|error| format!("cannot get the password: {error}"))
+                let provided = catch_unwind(AssertUnwindSafe(|| provide()));
+                provided
+                    .map_err(|_| "the password provider panicked")?
+                    .map_err(|error| format!("cannot get the password: {error}"))
             }
         }
     }
 
-    /// Returns the credentials to try, most likely first. There can be two candidates: whitespace
+    /// Returns the credentials to try for a `password` from this source, most likely first. There can be two candidates: whitespace
     /// in a file may be part of the password, and a variable in a URL may already be
     /// percent-encoded.
     #[cfg(feature = "redis")]
-    pub(crate) fn logins(&self, user: Option<&str>) -> Result<Vec<Login>, String> {
-        let password = self.get()?;
+    pub(crate) fn logins(&self, password: &str, user: Option<&str>) -> Vec<Login> {
         let user = user.map(ToOwned::to_owned);
         let unescaped = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let written = Login {
             user: user.clone(),
-            password: password.clone(),
+            password: password.to_owned(),
         };
         let mut logins = match &self.0 {
             Source::Written(_) => {
                 let user = user.as_deref().map(unescaped);
-                let password = unescaped(&password);
+                let password = unescaped(password);
                 vec![written, Login { user, password }]
             }
             Source::File(_) => {
@@ -111,7 +126,7 @@ impl Password {
             Source::Code(_) => vec![written],
         };
         logins.dedup();
-        Ok(logins)
+        logins
     }
 
     /// Describes the source of the credentials, for the error after a failed login.
@@ -126,6 +141,7 @@ impl Password {
 }
 
 #[cfg(feature = "redis")]
+#[expect(clippy::disallowed_methods, reason = "part of Password::get")]
 fn read(path: &std::path::Path) -> Result<String, String> {
     /// The maximum size of a password file, in bytes.
     const MAX_FILE_SIZE: u64 = 64 * 1024;
@@ -217,7 +233,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("password");
         let texts = |password: &Password| {
-            let logins = password.logins(Some("m%65")).unwrap();
+            let logins = password.logins(&password.get().unwrap(), Some("m%65"));
             let texts = logins.into_iter().map(|login| {
                 let user = login.user.unwrap();
                 format!("{user}:{}", login.password)

@@ -51,7 +51,15 @@ impl LeaseContext {
 }
 
 impl Flush for LeaseContext {
-    fn is_flushed(&self) -> bool {
-        self.outstanding.is_empty()
+    fn start_flush(&self) -> u64 {
+        self.outstanding.started()
+    }
+
+    fn is_flushed(&self, started: u64) -> bool {
+        self.outstanding.finished() >= started
+    }
+
+    fn has_guards(&self) -> bool {
+        self.counters.held.level() > 0
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use crate::error::{Causes, Error, Loss};
 use crate::lease::leases::Leases;
 use crate::lease::lifecycle::renewal::Renewals;
 use crate::lease::local_queue::ticket::Ticket;
+use crate::lease::resume::{Resume, SameProcess, resume, return_to_caller};
 use crate::lease::state::Lease;
 use crate::proto::lease::{Fence, HandedOver, Key, Ttl};
 use crate::proto::lease_record::state::LeaseState;
@@ -21,7 +23,6 @@ use crate::proto::operation::release::ReleaseOutcome;
 use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
-use crate::runtime::task::SameProcess;
 use crate::telemetry::events;
 
 /// A lease on a key, from the moment it is granted.
@@ -305,6 +306,7 @@ impl Guard {
     /// Like [`extend`](Self::extend).
     pub async fn extend_to(&self, ttl: Duration) -> Result<(), Error> {
         self.lifecycle().check_tasks()?;
+        let _resume = Resume::on_return();
         let lease = &self.lease;
         let lost = |reason| {
             let key = lease.key.clone();
@@ -367,6 +369,7 @@ impl Guard {
     /// Like [`extend`](Self::extend).
     pub async fn downgrade(&self) -> Result<(), Error> {
         self.lifecycle().check_tasks()?;
+        let _resume = Resume::on_return();
         self.leases.add_unqueued(&self.lease);
         self.lease.sharing.downgrade();
         let extended = self.extend().await;
@@ -387,9 +390,7 @@ impl Guard {
     /// A dropped call still releases the lease.
     #[doc(alias = "unlock")]
     pub async fn release(self) -> Result<Released, Error> {
-        self.lifecycle().check_origin()?;
-        let (released, _) = self.end().await;
-        Ok(released)
+        Ok(self.release_with_loss().await?.0)
     }
 
     /// Serializes the lease to a string that another process, or this one after a restart, passes
@@ -432,6 +433,7 @@ impl Guard {
         }
         self.attempts = 0;
         events::handed_over(&lease.key, self.fence);
+        return_to_caller(false);
         let (key, token) = (lease.key.clone(), lease.token.clone());
         Ok(HandedOver { key, token }.to_string())
     }
@@ -439,7 +441,7 @@ impl Guard {
     /// Like `release`, but also returns the reason if the lease had already ended.
     pub(crate) async fn release_with_loss(self) -> Result<(Released, Option<Loss>), Error> {
         self.lifecycle().check_origin()?;
-        Ok(self.end().await)
+        Ok(resume(pin!(self.end())).await)
     }
 
     /// Ends the lease for this holder. Returns the reason if it had already ended, and whether this
@@ -449,7 +451,9 @@ impl Guard {
         let loss = self.lease.check(now);
         // Emit first, so that this event precedes the next holder's.
         events::released(&self.lease.key, self.fence);
-        (loss, self.lease.leave(now))
+        let is_last = self.lease.leave(now);
+        self.leases.executor.flush_at_exit();
+        (loss, is_last)
     }
 
     /// Ends the lease for this holder. The last holder waits for the nodes' replies to the release.
@@ -502,7 +506,7 @@ impl Drop for Guard {
         }
         if self.attempts > 0 {
             self.leave(clock::now());
-            self.leases.executor.exit_work.on_guard_dropped();
+            return_to_caller(false);
         }
     }
 }

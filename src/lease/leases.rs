@@ -94,7 +94,11 @@ impl Leases {
         });
         let weak = Arc::downgrade(&leases);
         let timers = Arc::clone(&context.scheduler).run(Arc::clone(&context.counters));
-        leases.executor.exit_work.add(Arc::downgrade(&context) as _);
+        leases
+            .executor
+            .application
+            .exit_work
+            .add(Arc::downgrade(&context) as _);
         leases.executor.flush_at_exit();
         leases.executor.spawn_then(timers, move || {
             context.lifecycle.end();

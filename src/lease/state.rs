@@ -20,7 +20,8 @@ use crate::proto::lease_record::state::{LeaseState, Terms};
 use crate::proto::operation::acquire::{AcquireParams, Denied, Grant};
 use crate::proto::operation::release::ReleaseVotes;
 use crate::proto::time::Instant;
-use crate::runtime::wake::CallerWaker;
+use crate::runtime::helper::without_blocking;
+use crate::runtime::wake::{self, CallerWaker};
 use crate::telemetry::stats::Counters;
 
 /// One lease, from before its attempt until after its release.
@@ -99,12 +100,13 @@ impl State {
         let changed = change(&mut self.lease_state);
         let after = standing(&self.lease_state);
         match (before.0, after.0) {
-            (false, true) => counters.held.increment(),
-            (true, false) => counters.held.decrement(),
+            (false, true) => without_blocking(|| counters.held.increment()),
+            (true, false) => without_blocking(|| counters.held.decrement()),
             _ => {}
         }
         if let (Some(signal), true) = (&self.signal, before != after) {
             signal.notify_waiters();
+            wake::record_wake();
         }
         changed
     }

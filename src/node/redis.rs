@@ -107,7 +107,10 @@ impl RedisNode {
         let pipeline = Arc::new(Pipeline::new(PipelineMeter::new(name), options.literal));
         (pipeline.evictions).set_ignored(options.on_data_loss == OnDataLoss::Continue);
         let tracker = Tracker::new(Arc::clone(&address), &options);
-        executor.exit_work.add(Arc::downgrade(&tracker) as _);
+        executor
+            .application
+            .exit_work
+            .add(Arc::downgrade(&tracker) as _);
         let tracking = Arc::clone(&tracker);
         executor.spawn_then(Arc::clone(&tracker).run(), move || tracking.end());
         let driver = pipeline::connection_task::ConnectionTask::new(

@@ -6,6 +6,7 @@ use super::executor::POLL_INTERVAL;
 use super::{DEFAULT_BLOCKED_TIMEOUT, Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
+use crate::lease::resume::Resume;
 
 impl Rebalancer {
     /// Waits while this router takes dead nodes out and returns recovered ones.
@@ -14,6 +15,7 @@ impl Rebalancer {
         &self,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
+        let _resume = Resume::on_return();
         // After false alarms, the next suspicion can be hours away. A return is put off for as long as its
         // node rejects writes.
         let began = clock::now();
@@ -31,6 +33,7 @@ impl Rebalancer {
         &self,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
+        let _resume = Resume::on_return();
         self.wait_while(|_| false, progress).await
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::{Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
+use crate::lease::resume::Resume;
 use crate::proto::membership::placeholder::excluded_at;
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
@@ -37,6 +38,7 @@ impl Rebalancer {
         nodes: impl IntoIterator<Item = String>,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
+        let _resume = Resume::on_return();
         let view_nodes = self.refreshed().await?;
         let nodes: BTreeSet<String> = nodes.into_iter().collect();
         let is_unknown = |name: &&String| view_nodes.view.index_of(name).is_none();

@@ -15,12 +15,12 @@ use crate::config::{
     Config, ConfigError, Init, NodeConfig, OnDataLoss, RouterConfig, first_duplicate,
 };
 use crate::error::Error;
+use crate::lease::resume::Resume;
 use crate::node::{MemoryNode, Node};
 use crate::proto::membership::topology::{Override, TopologyError};
 use crate::proto::membership::view::View;
 use crate::router::Router;
 use crate::router::connector::Connector;
-use crate::runtime::application::ApplicationContext;
 use crate::runtime::executor::Executor;
 
 /// A builder for configuring and connecting a [`Router`].
@@ -206,7 +206,8 @@ impl RouterBuilder {
     /// Sets a callback that reports why [`connect`](Self::connect) is waiting: for unreachable
     /// nodes or, in a new cluster, for earlier locks to expire.
     ///
-    /// The callback runs inside `connect` and must return quickly.
+    /// The callback runs inside `connect` and must return quickly. For a lazy or blocking router,
+    /// it runs on a separate thread that has entered the application's runtime.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -218,8 +219,7 @@ impl RouterBuilder {
     /// # drop(router); Ok(()) }
     /// ```
     pub fn on_progress(mut self, hear: impl Fn(&ConnectProgress) + Send + Sync + 'static) -> Self {
-        self.listener =
-            Listener::new(move |progress| ApplicationContext::current().call(|| hear(progress)));
+        self.listener = Listener::new(hear);
         self
     }
 
@@ -234,9 +234,10 @@ impl RouterBuilder {
         self
     }
 
-    pub(crate) fn with_executor(mut self, executor: Executor) -> Self {
+    /// Creates a router whose tasks run on `executor`, and a connector for a task there.
+    pub(crate) fn for_executor(mut self, executor: Executor) -> Result<(Connector, Router), Error> {
         self.executor = Some(executor);
-        self
+        self.into_parts()
     }
 
     /// Returns the builder of [`Router::in_memory`].
@@ -272,6 +273,7 @@ impl RouterBuilder {
     /// # Cancel safety
     /// Like [`Router::connect`].
     pub async fn connect(self) -> Result<Router, Error> {
+        let _resume = Resume::on_return();
         let (mut connector, router) = self.into_parts()?;
         connector.connect().await?;
         Ok(router)
@@ -284,7 +286,7 @@ impl RouterBuilder {
     pub fn connect_lazy(self) -> Result<Router, Error> {
         Handle::try_current().map_err(|_| Error::NoRuntime)?;
         let (connector, router) = self.into_parts()?;
-        connector.spawn(&router.leases)?;
+        connector.spawn()?;
         Ok(router)
     }
 

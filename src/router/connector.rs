@@ -30,7 +30,7 @@ use crate::telemetry::events;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The connect of one router.
-pub(super) struct Connector {
+pub(crate) struct Connector {
     config: Config,
     known: Knowledge,
     options: ConnectOptions,
@@ -127,16 +127,20 @@ impl Connector {
         Ok(())
     }
 
+    /// Like [`Self::connect`], in a task on one of ringlock's threads.
+    pub(crate) async fn connect_in_task(mut self) -> Result<(), Error> {
+        self.options.listener.move_callback_to_helper()?;
+        let connected = self.connect().await;
+        self.options.listener.callback_finished().await;
+        connected
+    }
+
     /// Repeats the connect in a task, until it succeeds or the router is closed.
-    pub(super) fn spawn(mut self, leases: &Leases) -> Result<(), Error> {
-        // A slow callback must not delay the renewals of other routers.
-        let executor = if self.options.listener.has_callback()
-            && leases.executor.blockable_runtime().is_none()
-        {
-            Executor::on_private_thread()?
-        } else {
-            leases.executor.clone()
-        };
+    pub(crate) fn spawn(mut self) -> Result<(), Error> {
+        let leases = self.leases.upgrade().ok_or(Error::Closed)?;
+        if leases.executor.blockable_runtime().is_none() {
+            self.options.listener.move_callback_to_helper()?;
+        }
         let (readiness, context) = (Arc::clone(&leases.readiness), Arc::clone(&leases.context));
         let observer = Arc::clone(&readiness);
         self.options
@@ -149,7 +153,7 @@ impl Connector {
                 () = self.retry(|error| readiness.set_obstacle(error)) => {}
             }
         };
-        executor.spawn(work);
+        leases.executor.spawn(work);
         Ok(())
     }
 

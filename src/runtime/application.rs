@@ -1,24 +1,34 @@
 //! The application's context, carried over to the threads on which ringlock works for it.
 
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tracing::instrument::WithSubscriber;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
 
-use crate::runtime::output;
-use crate::runtime::task::Boxed;
+use crate::runtime::exit::ExitWork;
+use crate::runtime::signals;
 
 tokio::task_local! {
     static CURRENT: ApplicationContext;
 }
 
-/// The runtime and the `tracing` subscriber of the code that created a router.
+/// The runtime, the `tracing` subscriber and the signal mask of the code that created a router.
 #[derive(Clone, Debug)]
 pub(crate) struct ApplicationContext {
     pub(crate) runtime: Option<Handle>,
     /// `None` selects the global subscriber, which may be installed later.
     subscriber: Option<Dispatch>,
+    #[cfg_attr(
+        not(feature = "redis"),
+        expect(dead_code, reason = "for password callbacks")
+    )]
+    pub(crate) signals: Arc<signals::Mask>,
+    /// Every task and job of a router has this handle, so a runtime's shutdown knows that work is left.
+    pub(crate) exit_work: ExitWork,
 }
 
 impl ApplicationContext {
@@ -29,11 +39,16 @@ impl ApplicationContext {
             subscriber: dispatcher::get_default(|it| {
                 (!it.is::<NoSubscriber>()).then(|| it.clone())
             }),
+            signals: Arc::new(signals::Mask::current()),
+            exit_work: ExitWork::default(),
         })
     }
 
     /// Returns a future that runs `work` in this context.
-    pub(crate) fn attach<T>(&self, work: impl Future<Output = T> + Send + 'static) -> Boxed<T> {
+    pub(crate) fn attach<T>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> BoxFuture<'static, T> {
         let work = CURRENT.scope(self.clone(), work);
         match self.subscriber.clone() {
             Some(subscriber) => Box::pin(work.with_subscriber(subscriber)),
@@ -41,8 +56,8 @@ impl ApplicationContext {
         }
     }
 
-    /// Runs a callback of the application. The tasks that it spawns run on the application's runtime.
-    pub(crate) fn call<T>(&self, callback: impl FnOnce() -> T) -> T {
+    /// Runs the application's code. The tasks that it spawns run on the application's runtime.
+    pub(super) fn call<T>(&self, callback: impl FnOnce() -> T) -> T {
         let _entered = self.runtime.as_ref().map(Handle::enter);
         match &self.subscriber {
             Some(subscriber) => dispatcher::with_default(subscriber, callback),
@@ -56,11 +71,10 @@ impl ApplicationContext {
 pub(crate) struct ApplicationThread(Handle);
 
 impl ApplicationThread {
-    /// Returns `None` outside of ringlock's threads, and for a multi-threaded runtime.
+    /// Returns `None` outside of a router's tasks, and for a multi-threaded runtime.
     pub(crate) fn of_current_task() -> Option<Self> {
         let runtime = CURRENT.try_with(|it| it.runtime.clone()).ok()??;
-        (output::must_not_block() && runtime.runtime_flavor() == RuntimeFlavor::CurrentThread)
-            .then_some(Self(runtime))
+        (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then_some(Self(runtime))
     }
 
     /// Calls `report` when the runtime next runs. Drops it if too many are waiting for idle runtimes.

@@ -2,19 +2,19 @@
 //!
 //! By default they run on ringlock's [threads](super::thread), so renewals, reconnects and view
 //! changes do not depend on the application's runtime. All routers share those threads, so nothing
-//! may block there: name lookups, the log and the application's callbacks get other threads.
+//! may block there: such work goes to a [helper](super::helper).
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures_util::future::BoxFuture;
 use tokio::runtime::{Handle, Id};
 
 use crate::error::Error;
 use crate::runtime::application::ApplicationContext;
-use crate::runtime::exit::ExitWork;
 use crate::runtime::fork::ProcessOrigin;
-use crate::runtime::task::Boxed;
+use crate::runtime::helper;
 use crate::runtime::thread::Thread;
 
 /// Spawns tasks on one runtime. An executor and its tasks keep their thread running.
@@ -22,7 +22,6 @@ use crate::runtime::thread::Thread;
 pub(crate) struct Executor {
     host: Host,
     pub(crate) application: ApplicationContext,
-    pub(crate) exit_work: ExitWork,
 }
 
 #[derive(Clone, Debug)]
@@ -48,22 +47,18 @@ impl Executor {
         Self::new(Thread::shared().map(Host::Thread))
     }
 
-    /// Returns an executor for tasks that may block.
-    pub(crate) fn on_private_thread() -> Result<Self, Error> {
-        Self::new(Thread::start().map(Host::Thread))
-    }
-
     pub(crate) fn on_current_runtime() -> Result<Self, Error> {
         let runtime = Handle::try_current().map_err(|_| Error::NoRuntime)?;
         Self::new(Ok(Host::Application(runtime)))
     }
 
     fn new(host: std::io::Result<Host>) -> Result<Self, Error> {
-        Ok(Self {
-            host: host.map_err(|error| Error::Thread(Arc::new(error)))?,
-            application: ApplicationContext::current(),
-            exit_work: ExitWork::default(),
-        })
+        let host = host.map_err(|error| Error::Thread(Arc::new(error)))?;
+        let application = ApplicationContext::current();
+        if let Some(log) = helper::SHARED.running() {
+            application.exit_work.add(Arc::downgrade(&log) as _);
+        }
+        Ok(Self { host, application })
     }
 
     /// Makes the default executor use the application's timers, which a test may pause.
@@ -73,10 +68,15 @@ impl Executor {
         }
     }
 
-    /// Makes the shutdown of the application's runtime wait for [`Self::exit_work`].
+    /// Makes the shutdown of the caller's runtime wait for the router's last requests. A runtime
+    /// cannot wait for tasks that the application runs itself.
+    #[inline]
     pub(crate) fn flush_at_exit(&self) {
-        if let (None, Some(runtime)) = (self.blockable_runtime(), &self.application.runtime) {
-            self.exit_work.flush_at_shutdown_of(runtime);
+        if matches!(self.host, Host::Pool(_) | Host::Thread(_))
+            && !helper::must_not_block()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            self.application.exit_work.flush_at_shutdown_of(&runtime);
         }
     }
 
@@ -121,18 +121,19 @@ impl Executor {
         work: impl Future<Output = ()> + Send + 'static,
         on_end: impl FnOnce() + Send + 'static,
     ) {
-        self.spawn(WithCallback {
-            work: Box::pin(work),
-            _on_end: OnDrop(Some(Box::new(on_end))),
+        // The fields are dropped in order, so the callback runs when the work is gone.
+        let task = (Box::pin(work), scopeguard::guard((), |()| on_end()));
+        self.spawn(async move {
+            let mut task = task;
+            task.0.as_mut().await;
         });
     }
 
     /// Not generic, because a task takes much code for each type.
-    fn spawn_boxed(&self, work: Boxed<()>) {
+    fn spawn_boxed(&self, work: BoxFuture<'static, ()>) {
         self.runtime().spawn(Task {
             work: Some(self.application.attach(work)),
             host: self.host.clone(),
-            _exit_work: Some(self.exit_work.clone()),
             origin: ProcessOrigin::current(),
         });
     }
@@ -140,9 +141,8 @@ impl Executor {
 
 struct Task {
     /// `None` after the work has finished or panicked.
-    work: Option<Boxed<()>>,
+    work: Option<BoxFuture<'static, ()>>,
     host: Host,
-    _exit_work: Option<ExitWork>,
     origin: ProcessOrigin,
 }
 
@@ -171,33 +171,8 @@ impl Drop for Task {
             thread.runtime.spawn(Self {
                 work: self.work.take(),
                 host: Host::Thread(Arc::clone(thread)),
-                _exit_work: None,
                 origin: self.origin.clone(),
             });
-        }
-    }
-}
-
-/// The fields are dropped in order, so the callback runs when the work is gone.
-struct WithCallback {
-    work: Boxed<()>,
-    _on_end: OnDrop,
-}
-
-impl Future for WithCallback {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        self.work.as_mut().poll(context)
-    }
-}
-
-struct OnDrop(Option<Box<dyn FnOnce() + Send>>);
-
-impl Drop for OnDrop {
-    fn drop(&mut self) {
-        if let Some(callback) = self.0.take() {
-            callback();
         }
     }
 }
@@ -213,7 +188,7 @@ mod tests {
     /// The callback runs exactly once, however the task ends.
     #[test]
     fn the_end_of_a_task_is_reported_once() {
-        type Work = fn() -> Boxed<()>;
+        type Work = fn() -> BoxFuture<'static, ()>;
         let ways: [(&str, Work, bool); 4] = [
             ("done", || Box::pin(std::future::ready(())), false),
             (

@@ -4,9 +4,10 @@
 //! threads. A guard that is dropped at the end of `main` could then leave its key locked.
 
 use std::cell::RefCell;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 
@@ -22,27 +23,35 @@ thread_local! {
     static SHUTDOWN: RefCell<Option<Shutdown>> = const { RefCell::new(None) };
 }
 
-/// Work that would leave something on a server if the process exited before it was done.
+/// Work that would be lost, or leave something on a server, if the process exited before it was done.
 pub(crate) trait Flush: Send + Sync {
-    /// Starts what was put off until later. The router may stay in use.
-    fn start_flush(&self) {}
+    /// Starts what was put off until later, and returns a mark for the work so far. Other runtimes
+    /// may keep the router busy, so later work is not awaited.
+    fn start_flush(&self) -> u64 {
+        0
+    }
 
-    fn is_flushed(&self) -> bool;
+    fn is_flushed(&self, mark: u64) -> bool;
 
     /// Returns true if [`EXIT_TIMEOUT`] does not apply.
     fn has_own_timeout(&self) -> bool {
+        false
+    }
+
+    /// Returns true if guards are left, which the runtime may yet drop.
+    fn has_guards(&self) -> bool {
         false
     }
 }
 
 type List = Vec<Weak<dyn Flush>>;
 
-/// What one router must flush. Each of its tasks has a handle.
+/// What one router must flush.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExitWork {
     list: watch::Sender<List>,
-    /// The application's runtime, once its shutdown has begun.
-    ending: Arc<OnceLock<Id>>,
+    /// The runtimes that have a [`FlushOnDrop`].
+    runtimes: Arc<ArcSwap<Vec<Id>>>,
 }
 
 impl ExitWork {
@@ -54,59 +63,63 @@ impl ExitWork {
         });
     }
 
-    /// Spawns an idle task on `runtime`, whose cancellation waits for the work. The task ends with
-    /// the last handle.
-    pub(crate) fn flush_at_shutdown_of(&self, runtime: &Handle) {
-        let flush = FlushOnDrop {
+    /// Makes sure that `runtime` has an idle task whose cancellation waits for the work. The task
+    /// ends with the last handle. A runtime that is shutting down cancels it at once.
+    pub(super) fn flush_at_shutdown_of(&self, runtime: &Handle) {
+        if self.runtimes.load().contains(&runtime.id()) {
+            return;
+        }
+        self.runtimes.rcu(|it| [&it[..], &[runtime.id()]].concat());
+        let mut flush = FlushOnDrop {
             list: self.list.subscribe(),
-            ending: Arc::clone(&self.ending),
+            runtimes: Arc::clone(&self.runtimes),
             runtime: runtime.id(),
             origin: ProcessOrigin::current(),
         };
-        runtime.spawn(flush.until_closed());
-    }
-
-    /// During the shutdown, makes the current worker wait for the work before it ends. The worker that
-    /// has flushed may be gone already.
-    pub(crate) fn on_guard_dropped(&self) {
-        if let Some(&runtime) = self.ending.get()
-            && Handle::try_current().is_ok_and(|it| it.id() == runtime)
-        {
-            Shutdown::with(runtime, |shutdown| shutdown.add(&self.list.borrow()));
-        }
+        runtime.spawn(async move { while flush.list.changed().await.is_ok() {} });
     }
 }
 
 struct FlushOnDrop {
     list: watch::Receiver<List>,
-    ending: Arc<OnceLock<Id>>,
+    runtimes: Arc<ArcSwap<Vec<Id>>>,
     runtime: Id,
     origin: ProcessOrigin,
 }
 
-impl FlushOnDrop {
-    async fn until_closed(mut self) {
-        while self.list.changed().await.is_ok() {}
-    }
-
-    fn has_tasks(&self) -> bool {
-        !self.origin.is_forked_child() && self.list.has_changed().is_ok()
-    }
-}
-
 impl Drop for FlushOnDrop {
     fn drop(&mut self) {
-        if !self.has_tasks() {
+        if self.origin.is_forked_child() || self.list.has_changed().is_err() {
             return;
         }
-        self.ending.get_or_init(|| self.runtime);
-        let work = self.list.borrow().clone();
-        work.iter()
-            .filter_map(Weak::upgrade)
-            .for_each(|it| it.start_flush());
-        Shutdown::with(self.runtime, |shutdown| {
+        let is_other = |id: &Id| *id != self.runtime;
+        (self.runtimes).rcu(|it| it.iter().copied().filter(is_other).collect::<Vec<_>>());
+        let _ = SHUTDOWN.try_with(|shutdown| {
+            let mut shutdown = shutdown.borrow_mut();
+            shutdown.take_if(|it| it.runtime != self.runtime);
+            let shutdown = shutdown.get_or_insert_with(|| Shutdown {
+                runtime: self.runtime,
+                deadline: Instant::now() + EXIT_TIMEOUT,
+                routers: Vec::new(),
+                origin: ProcessOrigin::current(),
+            });
+            // The runtime drops its other tasks in any order, and each of their guards leads here
+            // again. Only the last one waits, so that their releases share round trips.
+            let work = self.list.borrow().clone();
+            if !shutdown
+                .routers
+                .iter()
+                .any(|it| it.same_channel(&self.list))
+            {
+                shutdown.routers.push(self.list.clone());
+            } else if work
+                .iter()
+                .filter_map(Weak::upgrade)
+                .any(|it| it.has_guards())
+            {
+                return;
+            }
             shutdown.wait_for(&work);
-            shutdown.add(&work);
         });
     }
 }
@@ -115,49 +128,34 @@ impl Drop for FlushOnDrop {
 struct Shutdown {
     runtime: Id,
     deadline: Instant,
-    work: List,
+    routers: Vec<watch::Receiver<List>>,
     origin: ProcessOrigin,
 }
 
 impl Shutdown {
-    /// Calls `update` with this thread's record of the shutdown of `runtime`.
-    fn with(runtime: Id, update: impl FnOnce(&mut Self)) {
-        let _ = SHUTDOWN.try_with(|shutdown| {
-            let mut shutdown = shutdown.borrow_mut();
-            shutdown.take_if(|it| it.runtime != runtime);
-            update(shutdown.get_or_insert_with(|| Self {
-                runtime,
-                deadline: Instant::now() + EXIT_TIMEOUT,
-                work: List::new(),
-                origin: ProcessOrigin::current(),
-            }));
-        });
-    }
-
-    fn add(&mut self, work: &List) {
-        for work in work {
-            if !self.work.iter().any(|it| it.ptr_eq(work)) {
-                self.work.push(Weak::clone(work));
-            }
-        }
-    }
-
     fn wait_for(&self, work: &List) {
-        for work in work {
-            while work.upgrade().is_some_and(|it| {
-                !it.is_flushed() && (it.has_own_timeout() || Instant::now() < self.deadline)
-            }) {
-                std::thread::sleep(POLL_INTERVAL);
+        // The second round is for what the first has caused, such as the release of a late grant.
+        for _ in 0..2 {
+            let start = |it: &Weak<dyn Flush>| it.upgrade().map_or(0, |it| it.start_flush());
+            let marks: Vec<_> = work.iter().map(start).collect();
+            for (work, mark) in work.iter().zip(marks) {
+                while work.upgrade().is_some_and(|it| {
+                    !it.is_flushed(mark) && (it.has_own_timeout() || Instant::now() < self.deadline)
+                }) {
+                    #[expect(clippy::disallowed_methods, reason = "delays only the exit")]
+                    std::thread::sleep(POLL_INTERVAL);
+                }
             }
         }
     }
 }
 
 impl Drop for Shutdown {
-    /// Waits again when the thread ends, for the guards of tasks that the runtime has dropped later.
+    /// Waits again when the thread ends. A guard outside of the runtime's tasks hides which one was last.
     fn drop(&mut self) {
         if !self.origin.is_forked_child() {
-            self.wait_for(&self.work);
+            let work = self.routers.iter().flat_map(|it| it.borrow().clone());
+            self.wait_for(&work.collect());
         }
     }
 }

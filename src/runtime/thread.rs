@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::clock::timer;
 use crate::runtime::fork::{PerProcess, ProcessOrigin};
-use crate::runtime::output;
+use crate::runtime::helper::{self, Helper};
 
 /// There is one shared thread for each CPU, up to this number.
 const MAX_THREADS: usize = 16;
@@ -27,42 +27,44 @@ static POOL: PerProcess<Mutex<Pool>> = PerProcess::new();
 pub(super) struct Thread {
     pub(super) runtime: Handle,
     origin: ProcessOrigin,
-    stop: Option<oneshot::Sender<()>>,
+    /// Dropping these stops the thread and, after the last thread, the shared helper.
+    handles: Option<(oneshot::Sender<()>, Option<Arc<Helper>>)>,
 }
 
 impl Thread {
     /// Returns the shared thread with the fewest users.
     pub(super) fn shared() -> io::Result<Arc<Self>> {
-        POOL.get().lock().least_used(Self::start)
+        let pool = POOL.get();
+        let mut pool = pool.lock();
+        let thread = pool.least_used(Self::start)?;
+        timer::set_threads(pool.0.iter().map(|it| Weak::clone(it) as _).collect());
+        Ok(thread)
     }
 
-    /// Starts a thread that is not shared.
-    pub(super) fn start() -> io::Result<Arc<Self>> {
+    #[expect(clippy::disallowed_methods, reason = "a thread starts at once")]
+    fn start() -> io::Result<Arc<Self>> {
         let (stop, stopped) = oneshot::channel::<()>();
         let (report, started) = mpsc::sync_channel(1);
         // The thread builds the runtime, because an async caller could not drop it after an error.
         let run = move || match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
-                output::protect_this_thread();
                 let _ = report.send(Ok(runtime.handle().clone()));
-                let _ = runtime.block_on(stopped);
+                helper::without_blocking(move || _ = { runtime }.block_on(stopped));
             }
             Err(error) => drop(report.send(Err(error))),
         };
-        std::thread::Builder::new()
-            .name("ringlock".into())
-            .spawn(run)?;
+        helper::start_thread("ringlock", run)?;
         Ok(Arc::new(Self {
             runtime: started.recv().map_err(io::Error::other)??,
             origin: ProcessOrigin::current(),
-            stop: Some(stop),
+            handles: Some((stop, helper::SHARED.running_or_start())),
         }))
     }
 }
 
-impl AsRef<Handle> for Thread {
-    fn as_ref(&self) -> &Handle {
-        &self.runtime
+impl timer::TimerThread for Thread {
+    fn runtime(&self) -> Option<&Handle> {
+        (!self.origin.is_forked_child()).then_some(&self.runtime)
     }
 }
 
@@ -70,21 +72,17 @@ impl Drop for Thread {
     fn drop(&mut self) {
         if self.origin.is_forked_child() {
             // The thread exists only in the parent, and may have held a mutex during the fork.
-            std::mem::forget(self.stop.take());
+            std::mem::forget(self.handles.take());
         }
     }
 }
 
-/// Returns the runtimes of the shared threads, so that a fault test can measure their stalls.
+/// Returns the runtimes of the shared threads, so that a test can stall them.
 pub fn shared_runtimes() -> Vec<Handle> {
-    let threads: Vec<_> = POOL
-        .get()
-        .lock()
-        .0
-        .iter()
-        .filter_map(Weak::upgrade)
-        .collect();
-    threads.iter().map(|it| it.runtime.clone()).collect()
+    let pool = POOL.get();
+    let pool = pool.lock();
+    let threads = pool.0.iter().filter_map(Weak::upgrade);
+    threads.map(|it| it.runtime.clone()).collect()
 }
 
 /// One slot for each thread that may run.
@@ -92,7 +90,6 @@ struct Pool(Vec<Weak<Thread>>);
 
 impl Default for Pool {
     fn default() -> Self {
-        timer::FIND_THREAD.get_or_init(|| || Some(POOL.get().lock().running()?));
         Self::for_cpus(std::thread::available_parallelism().map_or(1, usize::from))
     }
 }
@@ -103,18 +100,11 @@ impl Pool {
         Self((0..threads).map(|_| Weak::new()).collect())
     }
 
-    /// Returns the running thread with the fewest users.
-    fn running(&self) -> Option<Arc<Thread>> {
-        self.0
-            .iter()
-            .filter_map(Weak::upgrade)
-            .min_by_key(Arc::strong_count)
-    }
-
     /// Fills a free slot with `start`. If there is none or the system refuses a thread, returns the
     /// running thread with the fewest users.
     fn least_used(&mut self, start: fn() -> io::Result<Arc<Thread>>) -> io::Result<Arc<Thread>> {
-        let running = self.running();
+        let running = self.0.iter().filter_map(Weak::upgrade);
+        let running = running.min_by_key(Arc::strong_count);
         let started = match self.0.iter_mut().find(|slot| slot.strong_count() == 0) {
             Some(slot) => start().inspect(|thread| *slot = Arc::downgrade(thread)),
             None => Err(io::ErrorKind::QuotaExceeded.into()),

@@ -4,15 +4,11 @@
 //! a system call each time, and a busy runtime takes only one task from there in a few dozen. So a
 //! connection collects the wakers, and spawns one task that wakes them inside their runtime.
 //!
-//! With several workers, even a single caller is woken in that way. A worker can take a task from the
-//! shared queue while its LIFO slot holds another one, which no other worker can steal. If the caller
-//! then blocked, it would stall that task, and with it any lock that the task holds.
-//!
 //! A connection's own thread reads each reply at once, however busy the application is. Its callers
 //! would always find it idle, and write their requests one by one. So the connection holds requests
 //! back while many callers are about to run.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, RawWakerVTable, Waker};
@@ -21,9 +17,8 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, Id};
 
 use crate::runtime::application::ApplicationContext;
-use crate::runtime::task;
 
-/// For fewer callers on a single worker, the extra task would cost more than it saves.
+/// For fewer callers, the extra task would cost more than it saves.
 const MIN_RELAYED: usize = 3;
 
 /// From this many callers that have their replies and have yet to run, the runtime counts as busy.
@@ -40,6 +35,7 @@ pub(crate) trait Batching: Send + Sync + 'static {
 thread_local! {
     /// The callers that have been woken inside [`Relay::batch`].
     static BATCH: RefCell<Option<Vec<CallerWaker>>> = const { RefCell::new(None) };
+    static HAS_WOKEN: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The waker of a call that awaits a reply.
@@ -78,11 +74,16 @@ impl CallerWaker {
     }
 }
 
-/// Lets the task in the worker's LIFO slot run first. For a caller that was not woken by a [`Relay`].
-pub(crate) async fn after_remote_wake() {
-    if Handle::try_current().is_ok_and(|it| it.metrics().num_workers() > 1) {
-        task::requeue().await;
-    }
+/// Records that the current call has woken another caller, which may now wait for this thread.
+#[inline]
+pub(crate) fn record_wake() {
+    HAS_WOKEN.set(true);
+}
+
+/// Returns true if [`record_wake`] has been called on this thread since the last call.
+#[inline]
+pub(crate) fn take_wake() -> bool {
+    HAS_WOKEN.take()
 }
 
 /// Wakes the callers of one connection.
@@ -135,14 +136,17 @@ impl Relay {
         let Some(runtime) = &self.runtime else {
             return deliver();
         };
-        let open = OpenBatch::new(&mut self.callers);
+        BATCH.set(Some(std::mem::take(&mut self.callers)));
+        // The batch ends even in a panic, because other routers share the thread.
+        let open = scopeguard::guard(&mut self.callers, |it| {
+            *it = BATCH.take().unwrap_or_default()
+        });
         deliver();
         drop(open);
         let is_its_task = |it: &CallerWaker| {
             it.runtime == Some(runtime.id()) && std::ptr::eq(it.waker.vtable(), self.task_vtable)
         };
-        let min = if self.workers > 1 { 1 } else { MIN_RELAYED };
-        if self.callers.iter().filter(|it| is_its_task(it)).count() >= min {
+        if self.callers.iter().filter(|it| is_its_task(it)).count() >= MIN_RELAYED {
             let tasks = self.callers.extract_if(.., |it| is_its_task(it));
             let mut relayed = self.relayed.lock();
             relayed.wakers.extend(tasks.map(|it| it.waker));
@@ -157,7 +161,7 @@ impl Relay {
                 runtime.spawn(async move {
                     let woken = relayed.lock().wake_all();
                     if woken >= MIN_BUSY {
-                        task::requeue().await;
+                        requeue().await;
                         sender.send_held();
                     }
                 });
@@ -173,18 +177,16 @@ impl Relay {
     }
 }
 
-/// Lends a list to [`BATCH`]. Takes it back even in a panic, because other routers share the thread.
-struct OpenBatch<'a>(&'a mut Vec<CallerWaker>);
-
-impl<'a> OpenBatch<'a> {
-    fn new(callers: &'a mut Vec<CallerWaker>) -> Self {
-        BATCH.set(Some(std::mem::take(callers)));
-        Self(callers)
-    }
-}
-
-impl Drop for OpenBatch<'_> {
-    fn drop(&mut self) {
-        *self.0 = BATCH.take().unwrap_or_default();
-    }
+/// Moves the current task to the back of its worker's queue. Unlike after `yield_now`, another worker
+/// can take it from there if the next task blocks.
+async fn requeue() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }

@@ -1,57 +1,117 @@
-//! Emits a `tracing` event without letting a subscriber block one of ringlock's threads.
+//! Emits a `tracing` event. A thread that must not block calls no subscriber and no `log` logger, not
+//! even their filters. It copies the fields, and the log's helper emits the event.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tracing::level_filters::LevelFilter;
 use tracing::subscriber::NoSubscriber;
-use tracing::{Dispatch, Span, dispatcher};
+use tracing::{Dispatch, Level, Metadata, dispatcher};
+use tracing_core::callsite::{Callsite, DefaultCallsite};
 
 use crate::runtime::application::ApplicationThread;
-use crate::runtime::output;
+use crate::runtime::helper;
+use crate::telemetry::span;
 
-/// Like `tracing::event!`, with the level and the target first. On ringlock's threads, it copies the
-/// fields so that another thread can emit the event.
+/// Like `tracing::event!`, with the level and the target first.
 macro_rules! emit {
-    ($level:ident, $target:ident, $($fields:tt)+) => {
-        if $crate::runtime::output::must_not_block()
-            && tracing::Level::$level <= tracing::level_filters::LevelFilter::current()
-            && (tracing::event_enabled!(target: $target, tracing::Level::$level)
-                || $crate::telemetry::emit::fallback_thread().is_some())
-        {
-            emit!(@copy [target: $target, tracing::Level::$level,] $($fields)+)
-        } else {
+    ($level:ident, $target:ident, $($fields:tt)+) => {{
+        use $crate::runtime::helper;
+        let site = $crate::telemetry::emit::site!($level, $target, EVENT);
+        if !helper::must_not_block() {
+            // The events that wait for the helper are older.
+            if helper::has_backlog() && site.may_be_wanted() {
+                helper::catch_up();
+            }
             tracing::event!(target: $target, tracing::Level::$level, $($fields)+)
+        } else if site.may_be_wanted() {
+            emit!(@copy site [target: $target, tracing::Level::$level,] $($fields)+)
         }
-    };
-    (@copy [$($copied:tt)+] $message:literal) => {{
+    }};
+    (@copy $site:ident [$($copied:tt)+] $message:literal) => {{
         let message = std::fmt::format(format_args!($message));
-        $crate::telemetry::emit::in_background(Box::new(move || tracing::event!($($copied)+ "{}", message)))
+        $site.post(Box::new(move || tracing::event!($($copied)+ "{}", message)))
     }};
-    (@copy $copied:tt %$name:ident, $($rest:tt)+) => { emit!(@copy $copied $name = %$name, $($rest)+) };
-    (@copy $copied:tt $name:ident, $($rest:tt)+) => { emit!(@copy $copied $name = $name, $($rest)+) };
-    (@copy [$($copied:tt)+] ?$name:ident, $($rest:tt)+) => { emit!(@copy [$($copied)+ ?$name,] $($rest)+) };
-    (@copy [$($copied:tt)+] $name:ident = %$value:expr, $($rest:tt)+) => {{
+    (@copy $site:ident $copied:tt %$name:ident, $($rest:tt)+) => { emit!(@copy $site $copied $name = %$name, $($rest)+) };
+    (@copy $site:ident $copied:tt $name:ident, $($rest:tt)+) => { emit!(@copy $site $copied $name = $name, $($rest)+) };
+    (@copy $site:ident [$($copied:tt)+] ?$name:ident, $($rest:tt)+) => { emit!(@copy $site [$($copied)+ ?$name,] $($rest)+) };
+    (@copy $site:ident [$($copied:tt)+] $name:ident = %$value:expr, $($rest:tt)+) => {{
         let text = $value.to_string();
-        emit!(@copy [$($copied)+ $name = %text,] $($rest)+)
+        emit!(@copy $site [$($copied)+ $name = %text,] $($rest)+)
     }};
-    (@copy [$($copied:tt)+] $name:ident = $value:expr, $($rest:tt)+) => {{
+    (@copy $site:ident [$($copied:tt)+] $name:ident = $value:expr, $($rest:tt)+) => {{
         let value = $value.to_owned();
-        emit!(@copy [$($copied)+ $name = value,] $($rest)+)
+        emit!(@copy $site [$($copied)+ $name = value,] $($rest)+)
     }};
 }
 
-pub(super) use emit;
-
-/// If the current task has no subscriber, returns a thread that may have been given one since.
-pub(super) fn fallback_thread() -> Option<ApplicationThread> {
-    dispatcher::get_default(Dispatch::is::<NoSubscriber>)
-        .then(ApplicationThread::of_current_task)?
+/// Declares a [`Site`] for an `EVENT` or a `SPAN`.
+macro_rules! site {
+    ($level:ident, $target:ident, $kind:ident) => {{
+        use $crate::telemetry::emit::Site;
+        static SITE: Site = Site::new(&METADATA);
+        static METADATA: tracing::Metadata<'_> = tracing_core::metadata! {
+            name: "ringlock",
+            target: $target,
+            level: tracing::Level::$level,
+            fields: &["event", "key", "node", "message"],
+            callsite: &SITE.callsite,
+            kind: tracing::metadata::Kind::$kind.hint(),
+        };
+        &SITE
+    }};
 }
 
-/// Has another thread call `emit` with the current subscriber and span.
-pub(super) fn in_background(emit: Box<dyn FnOnce() + Send>) {
-    if let Some(thread) = fallback_thread() {
-        return thread.post(emit);
+pub(super) use {emit, site};
+
+/// A place that emits events. `tracing` keeps a record there of whether any subscriber wants them.
+pub(super) struct Site {
+    pub(super) callsite: DefaultCallsite,
+    /// Registering the callsite calls the subscribers, so that is left to the helper too.
+    is_registered: AtomicBool,
+}
+
+impl Site {
+    pub(super) const fn new(metadata: &'static Metadata<'static>) -> Self {
+        Self {
+            callsite: DefaultCallsite::new(metadata),
+            is_registered: AtomicBool::new(false),
+        }
     }
-    let (subscriber, span) = (dispatcher::get_default(Dispatch::clone), Span::current());
-    output::write(Box::new(move || {
-        dispatcher::with_default(&subscriber, || span.in_scope(emit))
-    }));
+
+    /// Returns false if nobody wants these events.
+    #[inline]
+    pub(super) fn may_be_wanted(&'static self) -> bool {
+        let level = *self.callsite.metadata().level();
+        let is_known = || !helper::must_not_block() || self.is_registered.load(Ordering::Acquire);
+        let is_for_subscriber =
+            level <= LevelFilter::current() && !(is_known() && self.callsite.interest().is_never());
+        // A logger rarely gets events beside a subscriber, and debug events are too many to pass on in vain.
+        is_for_subscriber
+            || level < Level::DEBUG && log::max_level() > log::LevelFilter::Off
+            || log::max_level() >= log::Level::Debug && has_no_subscriber()
+    }
+
+    pub(super) fn register(&'static self) {
+        self.callsite.interest();
+        self.is_registered.store(true, Ordering::Release);
+    }
+
+    /// Has another thread call `emit`, in the span of the current call.
+    pub(super) fn post(&'static self, emit: Box<dyn FnOnce() + Send>) {
+        let span = span::current();
+        let job = move || {
+            self.register();
+            span.in_scope(emit);
+        };
+        // A test may have given its thread a subscriber since the router was created.
+        let may_be_local = LevelFilter::current() != LevelFilter::OFF && has_no_subscriber();
+        match may_be_local.then(ApplicationThread::of_current_task) {
+            Some(Some(thread)) => thread.post(Box::new(job)),
+            _ => helper::post(job),
+        }
+    }
+}
+
+pub(super) fn has_no_subscriber() -> bool {
+    dispatcher::get_default(Dispatch::is::<NoSubscriber>)
 }

@@ -5,7 +5,8 @@
 use std::fmt::{self, Write};
 use std::time::Duration;
 
-use tracing::{Instrument, Level, Span, enabled, field};
+use tracing::level_filters::LevelFilter;
+use tracing::{Level, enabled, field};
 
 #[cfg(feature = "redis")]
 use crate::config::url_settings::resembles_setting;
@@ -15,9 +16,11 @@ use crate::proto::membership::view::View;
 #[cfg(feature = "redis")]
 use crate::proto::node::message::NodeError;
 use crate::proto::node::message::ViewId;
-use crate::telemetry::emit::emit;
+use crate::runtime::helper;
+use crate::telemetry::emit::{emit, site};
 use crate::telemetry::metrics::Outcome;
 use crate::telemetry::notice;
+use crate::telemetry::span::{self, CallSpan};
 
 const ACQUIRE: &str = "ringlock::acquire";
 const LEASE: &str = "ringlock::lease";
@@ -462,63 +465,63 @@ pub(crate) fn forced(abandoned: &impl fmt::Debug) {
 
 /// The span of a call for these keys, if it is enabled. The details of a single
 /// key are computed only then.
-pub(crate) fn acquire(keys: usize, single: Option<(&Key, &dyn Fn() -> usize)>) -> Option<Span> {
-    let span = || {
-        let mode = single.map(|(_, replicas)| match replicas() {
-            1 => "sharded",
-            _ => "quorum",
-        });
+pub(crate) fn acquire(keys: usize, single: Option<(&Key, &dyn Fn() -> usize)>) -> Option<CallSpan> {
+    let site = site!(DEBUG, ACQUIRE, SPAN);
+    let is_enabled = Level::DEBUG <= LevelFilter::current()
+        && if helper::must_not_block() {
+            site.may_be_wanted()
+        } else {
+            enabled!(target: ACQUIRE, Level::DEBUG)
+        };
+    if !is_enabled {
+        return None;
+    }
+    let key = single.map(|(key, _)| field::display(key.clone()));
+    let mode = single.map(|(_, replicas)| match replicas() {
+        1 => "sharded",
+        _ => "quorum",
+    });
+    Some(CallSpan::new(move || {
+        site.register();
         tracing::debug_span!(
             target: ACQUIRE,
             "acquire",
             keys,
-            key = single.map(|(key, _)| field::display(key)),
+            key,
             mode,
             attempts = field::Empty,
             outcome = field::Empty,
             fence = field::Empty,
         )
-    };
-    enabled!(target: ACQUIRE, Level::DEBUG).then(span)
+    }))
 }
 
 /// Executes `call` in its span, and records its result there.
 pub(crate) async fn traced<T>(
-    span: Span,
+    span: CallSpan,
     call: impl Future<Output = Result<T, Error>>,
     fence: impl FnOnce(&T) -> Option<Fence>,
 ) -> Result<T, Error> {
-    let mut ending = Ending {
-        span: span.clone(),
-        outcome: Outcome::Abandoned,
-    };
-    let result = call.instrument(span).await;
-    ending.outcome = match &result {
+    // The outcome is recorded also if the call is dropped.
+    let mut ending = scopeguard::guard((span, Outcome::Abandoned), |(span, outcome)| {
+        span.record("outcome", outcome.label());
+    });
+    let (span, outcome) = &mut *ending;
+    let result = span.clone().run(call).await;
+    *outcome = match &result {
         Ok(_) => Outcome::Granted,
         Err(error) => Outcome::from_error(error),
     };
     if let Some(fence) = result.as_ref().ok().and_then(fence) {
-        ending.span.record("fence", fence.get());
+        span.clone().record("fence", fence.get());
     }
     result
 }
 
-/// Records in a call's span how the call ended, also if it was dropped.
-struct Ending {
-    span: Span,
-    outcome: Outcome,
-}
-
-impl Drop for Ending {
-    fn drop(&mut self) {
-        self.span.record("outcome", self.outcome.label());
-    }
-}
-
 /// Records in the call's span how many attempts it made.
 pub(crate) fn attempts(made: u32) {
-    if enabled!(target: ACQUIRE, Level::DEBUG) {
-        Span::current().record("attempts", made);
+    if Level::DEBUG <= LevelFilter::current() {
+        span::current().record("attempts", made);
     }
 }
 

@@ -3,70 +3,62 @@
 //!
 //! Each version of the `metrics` crate has its own global recorder, and an exporter installs only
 //! the one for its version. Every handle therefore reports to both supported versions. Without a
-//! recorder, an update costs one branch.
+//! recorder, an update does nothing.
+//!
+//! A thread that must not block calls no recorder. It adds its updates to the handle, and a helper
+//! reports them a moment later, unless a caller does so first (`lease/resume.rs`).
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::runtime::application::ApplicationThread;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use crate::runtime::application::{ApplicationContext, ApplicationThread};
+use crate::runtime::fork::PerProcess;
+use crate::runtime::helper::{self, Helper, Slot};
 use crate::telemetry::metric_names::Metric;
 
 /// Whether metrics are compiled in. If not, measurements that only metrics need are skipped.
 pub(crate) const METRICS_ENABLED: bool = true;
 
+/// How long the helper collects updates before it reports them.
+const REPORT_DELAY: Duration = Duration::from_millis(20);
+
+/// How long a caller waits for another thread's report.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The most samples that a histogram keeps while its recorder blocks. Counters and gauges lose nothing.
+const MAX_PENDING_SAMPLES: usize = 1 << 18;
+
+/// The updates for which a buffer keeps its memory after a burst.
+const KEPT_CAPACITY: usize = 64;
+
+/// Not the helper of the log, which may be slow.
+static HELPER: Slot = Slot::new();
+
+static BACKLOG: PerProcess<Backlog> = PerProcess::new();
+
+/// Set from an update until it has been reported.
+static HAS_PENDING: AtomicBool = AtomicBool::new(false);
+
 macro_rules! handle {
-    ($(#[$doc:meta])* $handle:ident, $inner:ident, $register:ident) => {
+    ($(#[$doc:meta])* $handle:ident) => {
         $(#[$doc])*
-        #[derive(Clone)]
-        pub(crate) struct $handle {
-            newest: metrics::$inner,
-            previous: metrics_0_24::$inner,
-            /// Replaces this handle if the application's thread has its own recorders.
-            local: Option<Arc<OnceLock<Self>>>,
-        }
+        #[derive(Clone, Default)]
+        pub(crate) struct $handle(Option<Arc<Series>>);
 
         impl $handle {
             /// Registers a handle under `metric` with these labels.
             pub(crate) fn new(metric: &Metric, labels: &[(&'static str, &str)]) -> Self {
-                let mut handle = Self::register(metric.name, labels);
-                if let Some(thread) = ApplicationThread::of_current_task() {
-                    let local = Arc::clone(handle.local.get_or_insert_default());
-                    let (name, used) = (metric.name, recorder_ids());
-                    let labels: Vec<_> = labels.iter().map(|it| (it.0, it.1.to_owned())).collect();
-                    thread.post(Box::new(move || {
-                        if recorder_ids() != used {
-                            let labels: Vec<_> = labels.iter().map(|it| (it.0, &*it.1)).collect();
-                            local.get_or_init(|| Self::register(name, &labels));
-                        }
-                    }));
-                }
-                handle
+                Self(Some(Series::new(metric, labels)))
             }
 
-            fn target(&self) -> &Self {
-                self.local.as_deref().and_then(OnceLock::get).unwrap_or(self)
-            }
-
-            fn register(metric: &'static str, labels: &[(&'static str, &str)]) -> Self {
-                Self {
-                    local: None,
-                    newest: newest::register(metric, labels, |recorder, key, metadata| {
-                        recorder.$register(key, metadata)
-                    }),
-                    previous: previous::register(metric, labels, |recorder, key, metadata| {
-                        recorder.$register(key, metadata)
-                    }),
-                }
-            }
-        }
-
-        impl Default for $handle {
-            fn default() -> Self {
-                Self {
-                    newest: metrics::$inner::noop(),
-                    previous: metrics_0_24::$inner::noop(),
-                    local: None,
+            fn update(&self, update: Update) {
+                if let Some(series) = &self.0 {
+                    series.update(update);
                 }
             }
         }
@@ -81,51 +73,211 @@ macro_rules! handle {
 
 handle!(
     /// A counter.
-    CounterHandle, Counter, register_counter
+    CounterHandle
 );
 handle!(
     /// A gauge.
-    GaugeHandle, Gauge, register_gauge
+    GaugeHandle
 );
 handle!(
     /// A histogram.
-    HistogramHandle, Histogram, register_histogram
+    HistogramHandle
 );
 
 impl CounterHandle {
     pub(crate) fn increment(&self) {
-        self.target().newest.increment(1);
-        self.target().previous.increment(1);
+        self.update(Update::Add(1));
     }
 }
 
 impl GaugeHandle {
     pub(crate) fn set(&self, value: u32) {
-        self.target().newest.set(value);
-        self.target().previous.set(value);
+        self.update(Update::Set(value));
     }
 
     pub(crate) fn increment(&self) {
-        self.target().newest.increment(1);
-        self.target().previous.increment(1);
+        self.update(Update::Add(1));
     }
 
     pub(crate) fn decrement(&self) {
-        self.target().newest.decrement(1);
-        self.target().previous.decrement(1);
+        self.update(Update::Add(-1));
     }
 }
 
 impl HistogramHandle {
     #[cfg(feature = "redis")]
     pub(crate) fn record(&self, value: u32) {
-        self.target().newest.record(value);
-        self.target().previous.record(value);
+        self.update(Update::Record(value.into()));
     }
 
     pub(crate) fn record_duration(&self, span: Duration) {
-        self.target().newest.record(span);
-        self.target().previous.record(span);
+        self.update(Update::Record(span.as_secs_f64()));
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Update {
+    Add(i64),
+    Set(u32),
+    Record(f64),
+}
+
+/// One metric with one set of labels.
+struct Series {
+    recorders: OnceLock<Recorders>,
+    /// Replaces `recorders` if the application's thread has its own.
+    local: OnceLock<Recorders>,
+    /// The application's runtime, which a recorder may use.
+    runtime: Option<Handle>,
+    /// `None` in a process without ringlock's threads, where every update is reported at once.
+    helper: Option<Arc<Helper>>,
+    /// The updates that have yet to be reported. Not empty only if the series is in the backlog.
+    pending: Mutex<Vec<Update>>,
+}
+
+struct Recorders(newest::Handle, previous::Handle);
+
+impl Recorders {
+    fn apply(&self, update: Update) {
+        self.0.apply(update);
+        self.1.apply(update);
+    }
+}
+
+impl Series {
+    fn new(metric: &Metric, labels: &[(&'static str, &str)]) -> Arc<Self> {
+        let (name, kind) = (metric.name, metric.kind);
+        let labels: Vec<_> = labels.iter().map(|it| (it.0, it.1.to_owned())).collect();
+        let register = move || {
+            Recorders(
+                newest::Handle::register(name, kind, &labels),
+                previous::Handle::register(name, kind, &labels),
+            )
+        };
+        let series = Arc::new(Self {
+            recorders: OnceLock::new(),
+            local: OnceLock::new(),
+            runtime: ApplicationContext::current().runtime,
+            helper: (helper::SHARED.running()).map(|log| HELPER.running_or_start().unwrap_or(log)),
+            pending: Mutex::default(),
+        });
+        let Some(helper) = series.helper.clone().filter(|_| helper::must_not_block()) else {
+            series.recorders.get_or_init(register);
+            return series;
+        };
+        if let Some(thread) = ApplicationThread::of_current_task() {
+            let (series, register, global) =
+                (Arc::clone(&series), register.clone(), recorder_ids());
+            thread.post(Box::new(move || {
+                if recorder_ids() != global {
+                    series.local.get_or_init(register);
+                }
+            }));
+        }
+        let own = Arc::clone(&series);
+        helper.post(move || {
+            own.recorders.get_or_init(register);
+            own.add_to_backlog();
+        });
+        series
+    }
+
+    fn recorders(&self) -> Option<&Recorders> {
+        self.local.get().or_else(|| self.recorders.get())
+    }
+
+    fn update(self: &Arc<Self>, update: Update) {
+        // A `Set` always takes the way of the earlier ones, so that it cannot overtake them.
+        let is_deferred =
+            (helper::must_not_block() || matches!(update, Update::Set(_))) && self.helper.is_some();
+        if let Some(recorders) = self.recorders().filter(|_| !is_deferred) {
+            return recorders.apply(update);
+        }
+        let mut pending = self.pending.lock();
+        let count = pending.len();
+        match (pending.last_mut(), update) {
+            (Some(Update::Add(sum)), Update::Add(more)) => *sum += more,
+            (Some(last), Update::Set(_)) => *last = update,
+            _ if count < MAX_PENDING_SAMPLES => pending.push(update),
+            _ => {}
+        }
+        drop(pending);
+        if count == 0 {
+            Arc::clone(self).add_to_backlog();
+        }
+    }
+
+    fn add_to_backlog(self: Arc<Self>) {
+        let (backlog, helper) = (BACKLOG.get(), self.helper.clone());
+        let mut series = backlog.series.lock();
+        series.push(self);
+        HAS_PENDING.store(true, Ordering::Release);
+        drop(series);
+        if let Some(helper) = helper
+            && !backlog.is_report_due.swap(true, Ordering::AcqRel)
+        {
+            #[expect(clippy::disallowed_methods, reason = "runs on a helper")]
+            helper.post(move || {
+                std::thread::sleep(REPORT_DELAY);
+                backlog.is_report_due.store(false, Ordering::Release);
+                backlog.report(&mut backlog.buffers.lock());
+            });
+        }
+    }
+}
+
+/// The series of a process that have pending updates.
+#[derive(Default)]
+struct Backlog {
+    series: Mutex<Vec<Arc<Series>>>,
+    /// Whether the helper is about to report.
+    is_report_due: AtomicBool,
+    /// Held during a report, which keeps the updates of a series in order.
+    buffers: Mutex<Buffers>,
+}
+
+/// Empty between two reports, and kept for their allocations.
+#[derive(Default)]
+struct Buffers {
+    series: Vec<Arc<Series>>,
+    updates: Vec<Update>,
+}
+
+impl Backlog {
+    fn report(&self, buffers: &mut Buffers) {
+        buffers.series.append(&mut self.series.lock());
+        while let Some(series) = buffers.series.pop() {
+            // A series returns to the backlog when it has been registered.
+            let Some(recorders) = series.recorders() else {
+                continue;
+            };
+            let mut pending = series.pending.lock();
+            buffers.updates.append(&mut pending);
+            pending.shrink_to(KEPT_CAPACITY);
+            drop(pending);
+            let _entered = series.runtime.as_ref().map(Handle::enter);
+            buffers.updates.drain(..).for_each(|it| recorders.apply(it));
+        }
+        buffers.updates.shrink_to(KEPT_CAPACITY);
+        let series = self.series.lock();
+        HAS_PENDING.store(!series.is_empty(), Ordering::Release);
+    }
+}
+
+#[inline]
+pub(crate) fn has_pending() -> bool {
+    HAS_PENDING.load(Ordering::Acquire)
+}
+
+/// Reports the pending updates on this thread.
+pub(crate) fn report_pending() {
+    // A thread that is ending can no longer enter a runtime.
+    let is_ending = || Handle::try_current().is_err_and(|it| it.is_thread_local_destroyed());
+    if has_pending() && !is_ending() {
+        let backlog = BACKLOG.get();
+        if let Some(mut buffers) = backlog.buffers.try_lock_for(REPORT_TIMEOUT) {
+            backlog.report(&mut buffers);
+        }
     }
 }
 
@@ -133,7 +285,11 @@ impl HistogramHandle {
 macro_rules! version {
     ($version:ident, $metrics:ident) => {
         mod $version {
-            use $metrics::{Key, Label, Level, Metadata, Recorder, Unit, with_recorder};
+            use $metrics::{
+                Counter, Gauge, Histogram, Key, Label, Level, Metadata, Unit, with_recorder,
+            };
+
+            use super::Update;
 
             use crate::telemetry::metric_names::{ALL, Kind};
 
@@ -141,17 +297,38 @@ macro_rules! version {
                 with_recorder(|recorder| std::ptr::from_ref(recorder).addr())
             }
 
-            pub(super) fn register<T>(
-                metric: &'static str,
-                labels: &[(&'static str, &str)],
-                register: impl FnOnce(&dyn Recorder, &Key, &Metadata<'_>) -> T,
-            ) -> T {
-                let labels = labels
-                    .iter()
-                    .map(|(name, value)| Label::new(*name, (*value).to_owned()));
-                let key = Key::from_parts(metric, labels.collect::<Vec<_>>());
-                let metadata = Metadata::new("ringlock", Level::INFO, None);
-                with_recorder(|recorder| register(recorder, &key, &metadata))
+            pub(super) enum Handle {
+                Counter(Counter),
+                Gauge(Gauge),
+                Histogram(Histogram),
+            }
+
+            impl Handle {
+                pub(super) fn register(
+                    name: &'static str,
+                    kind: Kind,
+                    labels: &[(&'static str, String)],
+                ) -> Self {
+                    let labels = labels.iter().map(|it| Label::new(it.0, it.1.clone()));
+                    let key = &Key::from_parts(name, labels.collect::<Vec<_>>());
+                    let metadata = &Metadata::new("ringlock", Level::INFO, None);
+                    with_recorder(|it| match kind {
+                        Kind::Counter => Self::Counter(it.register_counter(key, metadata)),
+                        Kind::Gauge => Self::Gauge(it.register_gauge(key, metadata)),
+                        Kind::Histogram => Self::Histogram(it.register_histogram(key, metadata)),
+                    })
+                }
+
+                pub(super) fn apply(&self, update: Update) {
+                    match (self, update) {
+                        (Self::Counter(it), Update::Add(more)) => it.increment(more.unsigned_abs()),
+                        (Self::Gauge(it), Update::Add(less @ ..0)) => it.decrement(-less as f64),
+                        (Self::Gauge(it), Update::Add(more)) => it.increment(more as f64),
+                        (Self::Gauge(it), Update::Set(value)) => it.set(value),
+                        (Self::Histogram(it), Update::Record(value)) => it.record(value),
+                        _ => debug_assert!(false, "a handle's type matches its metric"),
+                    }
+                }
             }
 
             pub(super) fn describe() {

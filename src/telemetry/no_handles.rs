@@ -44,3 +44,9 @@ impl HistogramHandle {
 }
 
 pub(crate) fn describe() {}
+
+pub(crate) fn has_pending() -> bool {
+    false
+}
+
+pub(crate) fn report_pending() {}

@@ -4,21 +4,24 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use tracing::dispatcher;
-use tracing::subscriber::NoSubscriber;
-
-use crate::runtime::output;
+use crate::runtime::helper;
+use crate::telemetry::emit::has_no_subscriber;
 
 /// Writes `notice` to standard error if there is no `tracing` subscriber. A subscriber receives the
 /// corresponding event instead, and may deliberately filter it out.
 pub(crate) fn print_without_subscriber(notice: &impl fmt::Display) {
-    if dispatcher::get_default(|subscriber| subscriber.is::<NoSubscriber>()) {
+    if has_no_subscriber() {
         // A single write keeps the line whole in a log that other processes share.
         let line = format!("ringlock: {notice}\n");
         // There is nowhere left to report this failure.
-        output::write(Box::new(move || {
-            drop(io::stderr().write_all(line.as_bytes()))
-        }));
+        #[expect(clippy::disallowed_methods, reason = "on a caller or a helper")]
+        let write = move || drop(io::stderr().write_all(line.as_bytes()));
+        if helper::must_not_block() {
+            helper::post(write);
+        } else {
+            helper::catch_up();
+            write();
+        }
     }
 }
 

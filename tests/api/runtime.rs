@@ -4,6 +4,7 @@ mod blocked_workers;
 mod blocking;
 mod cancellation;
 mod composing;
+mod exit;
 mod lazy_connect;
 mod overload;
 #[cfg(feature = "test-util")]

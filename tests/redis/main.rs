@@ -30,6 +30,7 @@ mod refusals;
 mod sentinel;
 mod shared_checks;
 mod slots;
+mod stalled_files;
 mod stalls;
 #[cfg(feature = "tls")]
 mod tls;

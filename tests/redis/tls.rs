@@ -466,3 +466,11 @@ async fn system_certificates_are_read_again_only_after_a_rejection() {
     let error = refused(client_of(&old, old_port)).await;
     assert_reported(&error, NodeErrorKind::Unsuitable, &["untrusted authority"]);
 }
+
+#[tokio::test]
+async fn the_last_certificates_are_used_while_their_volume_stalls() {
+    let authority = Authority::new();
+    let (server, port) = authority.server(LOOPBACK, Term::Running);
+    let builder = authority.trusted(builder("localhost", &[port]));
+    crate::stalled_files::survives(builder, &server, &authority.ca()).await;
+}

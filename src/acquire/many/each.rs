@@ -20,6 +20,7 @@ use crate::clock;
 use crate::error::{Error, Loss};
 use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
+use crate::lease::resume::Resume;
 use crate::proto::lease::{IntoKey, Key};
 use crate::proto::time::Instant;
 
@@ -110,6 +111,7 @@ impl<K> AcquireMany<K> {
             under_way: FuturesUnordered::new(),
             arrived,
             keys: self.keys.into_iter().map(Some).collect(),
+            resume: Resume::default(),
         }
     }
 }
@@ -146,6 +148,7 @@ pub struct Outcomes<K> {
     /// Results that are not handed out yet, by index of the key.
     arrived: VecDeque<(usize, Result<Guard, Error>)>,
     keys: Vec<Option<K>>,
+    resume: Resume,
 }
 
 /// The keys of one owner.
@@ -163,6 +166,14 @@ impl<K> Outcomes<K> {
     /// Cancel safe: results that arrive between two calls are kept for the next.
     pub async fn next(&mut self) -> Option<(K, Result<Guard, Error>)> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// Calls `poll`, and resumes the caller if that is ready.
+    fn resumed<T>(&mut self, poll: impl FnOnce(&mut Self) -> Poll<T>) -> Poll<T> {
+        let mut resume = std::mem::take(&mut self.resume);
+        let polled = resume.poll(|| poll(self));
+        self.resume = resume;
+        polled
     }
 
     fn poll_arrival(
@@ -231,7 +242,6 @@ impl<K> Outcomes<K> {
     }
 }
 
-/// No field is structurally pinned.
 /// Starts the acquire of one key. It is exempt from the task's budget, which the whole call pays.
 /// Otherwise it might stop before it takes its place in the window, so that all keys would start at
 /// once, and be polled again after every few attempts.
@@ -240,6 +250,7 @@ fn start(index: usize, acquire: Acquire) -> Underway {
     Box::pin(async move { (index, acquiring.await) })
 }
 
+/// No field is structurally pinned.
 impl<K> Unpin for Outcomes<K> {}
 
 impl<K> Stream for Outcomes<K> {
@@ -247,7 +258,7 @@ impl<K> Stream for Outcomes<K> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let budget = std::task::ready!(coop::poll_proceed(context));
-        self.poll_arrival(context).map(|arrival| {
+        self.resumed(|it| it.poll_arrival(context)).map(|arrival| {
             budget.made_progress();
             let (index, result) = arrival?;
             Some((self.keys[index].take()?, result))
@@ -277,9 +288,12 @@ impl<K> Future for Gathering<K> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         std::task::ready!(coop::poll_proceed(context)).made_progress();
         let this = self.get_mut();
-        while let Some((index, result)) = std::task::ready!(this.outcomes.poll_arrival(context)) {
-            this.gathered[index] = Some(result);
-        }
+        std::task::ready!(this.outcomes.resumed(|outcomes| {
+            while let Some((index, result)) = std::task::ready!(outcomes.poll_arrival(context)) {
+                this.gathered[index] = Some(result);
+            }
+            Poll::Ready(())
+        }));
         let keys = std::mem::take(&mut this.outcomes.keys);
         let results = std::mem::take(&mut this.gathered);
         let both = keys.into_iter().zip(results);

@@ -28,7 +28,6 @@ use crate::proto::lease::Key;
 use crate::proto::operation::waiting::{CallTimes, collection_time};
 use crate::proto::time::Instant;
 use crate::runtime::shrink::shrink_if_sparse;
-use crate::runtime::wake;
 
 /// What one router knows about its semaphores.
 #[derive(Default)]
@@ -367,9 +366,6 @@ impl Caller<'_> {
         if done.is_none() && (self.lane.obstacle().is_none() || self.lane.state.lock().batches > 0)
         {
             done = clock::within(limits.answer_by(), &mut self.done).await;
-        }
-        if done.is_some() {
-            wake::after_remote_wake().await;
         }
         let mut state = self.lane.state.lock();
         if done.is_none() {

@@ -1,6 +1,7 @@
 //! Controls the library's notices, which go to stderr when a program has no `tracing` subscriber,
 //! as is the case for the CLI.
 
+use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber, subscriber};
 
@@ -16,6 +17,10 @@ struct NullSubscriber;
 impl Subscriber for NullSubscriber {
     fn enabled(&self, _: &Metadata<'_>) -> bool {
         false
+    }
+
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(LevelFilter::OFF)
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::error::{Causes, NodeCause, whole_millis};
+use tokio::sync::oneshot;
+
+use crate::error::{Causes, Error, NodeCause, whole_millis};
+use crate::runtime::helper::Helper;
 use crate::telemetry::events::{self, Plain};
 use crate::telemetry::notice;
 
@@ -62,6 +65,8 @@ type ProgressCallback = dyn Fn(&ConnectProgress) + Send + Sync;
 #[derive(Clone, Default)]
 pub(crate) struct Listener {
     callback: Option<Arc<ProgressCallback>>,
+    /// The callback's thread, if it has its own.
+    helper: Option<Arc<Helper>>,
     /// Like `callback`, but does not replace the notices.
     observer: Option<Arc<ProgressCallback>>,
     /// Whether unreachable nodes have been logged.
@@ -95,8 +100,27 @@ impl Listener {
         }
     }
 
-    pub(crate) fn has_callback(&self) -> bool {
-        self.callback.is_some()
+    /// Gives the callback a thread, for a connect that runs on one of ringlock's.
+    pub(crate) fn move_callback_to_helper(&mut self) -> Result<(), Error> {
+        let Some(hear) = self.callback.take() else {
+            return Ok(());
+        };
+        let helper = Helper::start().map_err(|error| Error::Thread(Arc::new(error)))?;
+        self.helper = Some(Arc::clone(&helper));
+        self.callback = Some(Arc::new(move |progress| {
+            let (hear, progress) = (Arc::clone(&hear), progress.clone());
+            Arc::clone(&helper).post(move || hear(&progress));
+        }));
+        Ok(())
+    }
+
+    /// Waits until the callback has handled every report.
+    pub(crate) async fn callback_finished(&self) {
+        if let Some(helper) = self.helper.clone() {
+            let (sender, finished) = oneshot::channel::<()>();
+            helper.post(|| drop(sender));
+            let _ = finished.await;
+        }
     }
 
     pub(crate) fn set_observer(

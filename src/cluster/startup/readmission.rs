@@ -38,7 +38,7 @@ impl DueSteps {
 }
 
 impl Flush for DueSteps {
-    fn is_flushed(&self) -> bool {
+    fn is_flushed(&self, _: u64) -> bool {
         // The task drops this value when it is done.
         false
     }
@@ -83,7 +83,10 @@ impl FirstStep {
         let nodes = membership.current();
         let steps = Arc::new(DueSteps { membership });
         let (running, deadline) = (nodes.refresh.begin_first_steps(), deadline(&nodes));
-        executor.exit_work.add(Arc::downgrade(&steps) as _);
+        executor
+            .application
+            .exit_work
+            .add(Arc::downgrade(&steps) as _);
         executor.spawn(async move {
             let work = async {
                 let mut has_more = self.has_more.await.unwrap_or(false);

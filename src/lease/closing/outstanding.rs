@@ -61,17 +61,15 @@ impl OutstandingOperations {
 
     pub(crate) fn is_empty(&self) -> bool {
         // Read `finished` first, so that every operation seen finishing is also seen starting.
-        let finished: u64 = self
-            .stripes
-            .iter()
-            .map(|count| count.finished.load(SeqCst))
-            .sum();
-        finished
-            == self
-                .stripes
-                .iter()
-                .map(|count| count.started.load(SeqCst))
-                .sum::<u64>()
+        self.finished() == self.started()
+    }
+
+    pub(crate) fn started(&self) -> u64 {
+        self.stripes.iter().map(|it| it.started.load(SeqCst)).sum()
+    }
+
+    pub(crate) fn finished(&self) -> u64 {
+        self.stripes.iter().map(|it| it.finished.load(SeqCst)).sum()
     }
 }
 

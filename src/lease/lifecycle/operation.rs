@@ -29,6 +29,7 @@ use crate::proto::operation::machine::{Event, Machine, Step};
 use crate::proto::operation::running::{Outcome, Running};
 use crate::proto::quorum::Placement;
 use crate::proto::time::Instant;
+use crate::runtime::helper::without_blocking;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::runtime::wake::CallerWaker;
 use crate::telemetry::events;
@@ -122,7 +123,7 @@ impl Operation {
             lease.update(|lease_state| core.driver.on(lease_state, &moment, event))
         {
             if let Outcome::Extend(outcome) = &outcome {
-                self.count(outcome);
+                without_blocking(|| self.count(outcome));
                 core.slot = None;
             }
             core.outcome = Some(outcome);

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
+use futures_util::future::BoxFuture;
 
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::{Error, Loss};
 use crate::lease::lifecycle::operation::{Operation, OperationFuture};
 use crate::lease::lifecycle::renewal_queue::{Renew, RenewalSlot};
+use crate::lease::resume::SameProcess;
 use crate::lease::reuse::retained::Retained;
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
@@ -21,7 +23,6 @@ use crate::proto::lease_record::state::{LeaseState, TimerAction};
 use crate::proto::operation::extend::{Extend, ExtendParams};
 use crate::proto::operation::running::Running;
 use crate::proto::time::Instant;
-use crate::runtime::task::{Boxed, SameProcess};
 
 impl Lease {
     /// Schedules the lease's renewals, if keep-alive was requested.
@@ -155,7 +156,7 @@ impl Due for Lease {
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Renewals {
     /// `None` once the lease is over.
-    next: Option<SameProcess<Boxed<Option<Renewed>>>>,
+    next: Option<SameProcess<BoxFuture<'static, Option<Renewed>>>>,
 }
 
 /// An extended lease and its new expiry time.
@@ -178,8 +179,11 @@ impl Renewals {
     }
 }
 
-fn next_after(lease: &Arc<Lease>, end: Instant) -> SameProcess<Boxed<Option<Renewed>>> {
-    let renewed: Boxed<_> = Box::pin(renewed_after(Arc::clone(lease), end));
+fn next_after(
+    lease: &Arc<Lease>,
+    end: Instant,
+) -> SameProcess<BoxFuture<'static, Option<Renewed>>> {
+    let renewed: BoxFuture<'static, _> = Box::pin(renewed_after(Arc::clone(lease), end));
     SameProcess::new(&lease.context.lifecycle.origin, renewed, || None)
 }
 

@@ -9,6 +9,7 @@ use crate::error::Error;
 use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::local_queue::{Expires, QueueHistory};
 use crate::node::wait_queue::SavedEntry;
+use crate::runtime::wake;
 
 /// A summary of this process's callers for one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -151,6 +152,7 @@ impl<H: Expires> Queue<H> {
             contention.saved_entry = None;
             if let Some(line) = &contention.line {
                 line.watch.notify_one();
+                wake::record_wake();
             }
         }
     }

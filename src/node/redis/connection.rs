@@ -12,6 +12,7 @@ pub(crate) mod handshake;
 pub(crate) mod locators;
 mod login;
 mod lookup;
+mod reread;
 pub(crate) mod sentinel;
 pub(crate) mod server_info;
 pub(crate) mod stream;

@@ -485,13 +485,19 @@ impl Inspector<'_> {
     /// Returns a URL, with the password, by which a plain client reaches this connection's server.
     /// A node in a Redis Cluster has none.
     #[doc(hidden)]
+    #[expect(clippy::disallowed_methods, reason = "runs on its caller")]
     pub fn direct_url(&self) -> Option<String> {
         let exchange = self.exchange.as_ref()?;
         let address = &self.server.address;
         let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
         let user = encoded(address.username.as_deref().unwrap_or("default"));
         let password = match &address.password {
-            Some(password) => Some(encoded(&password.logins(None).ok()?.first()?.password)),
+            Some(password) => Some(encoded(
+                &password
+                    .logins(&password.get().ok()?, None)
+                    .first()?
+                    .password,
+            )),
             None => None,
         };
         let database = address.database;

@@ -240,3 +240,125 @@ async fn holders_that_block_do_not_hold_up_those_who_may_join_them() {
         jobs.join_all().await;
     }
 }
+
+/// Awaits `call`, and then blocks until the task that was last in this worker's LIFO slot has run.
+async fn block_after<T>(call: impl Future<Output = T>) -> T {
+    let (mut call, mut polls) = (std::pin::pin!(call), 0);
+    let (output, bystander) = std::future::poll_fn(|context| {
+        polls += 1;
+        let bystander = tokio::spawn(async {});
+        call.as_mut().poll(context).map(|it| (it, bystander))
+    })
+    .await;
+    // A call that has not waited cannot have overtaken a task.
+    wait_until(TEST_TIMEOUT, "the other task runs", || {
+        polls == 1 || bystander.is_finished()
+    });
+    output
+}
+
+impl Kind {
+    /// Holds the lock until `work` is done, and awaits the release.
+    async fn with(self, router: Router, work: impl Future<Output = ()>) {
+        match self {
+            Self::Key => router.with(KEY, async |_| work.await).await,
+            Self::Reader => {
+                router
+                    .acquire(KEY)
+                    .shared()
+                    .with(async |_| work.await)
+                    .await
+            }
+            Self::Set => {
+                router
+                    .acquire_all(["first", KEY])
+                    .with(async |_| work.await)
+                    .await
+            }
+            Self::Permit => router.permits(KEY).with(async |_| work.await).await,
+        }
+        .unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_that_blocks_after_any_wait_stalls_no_other_task() {
+    for_each_kind(&ARMS, async |kind, cluster, [router, other]| {
+        let lock = |router| tokio::spawn(block_after(kind.lock(router, TEST_TIMEOUT)).map_ok(drop));
+        let lazy = builder(cluster).connect_lazy().unwrap();
+        lock(&lazy).await.unwrap().unwrap();
+        lock(&router).await.unwrap().unwrap();
+        for holder in [&other, &router] {
+            let held = kind.block(holder).await;
+            let timeout = tokio::spawn(block_after(kind.lock(&router, ms(20))));
+            assert!(timeout.await.unwrap().is_err());
+            let waiter = lock(&router);
+            eventually(TEST_TIMEOUT, "it waits", || router.stats().waiting > 0).await;
+            drop(held);
+            waiter.await.unwrap().unwrap();
+        }
+        let released = block_after(kind.with(router, async {}));
+        tokio::spawn(released).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_that_blocks_after_any_other_call_stalls_no_other_task() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let calls = async move {
+        let router = block_after(cluster.builder().connect()).await.unwrap();
+        let guards = block_after(router.acquire_many(["a", "b"]).into_future()).await;
+        block_after(guards[0].1.as_ref().unwrap().extend())
+            .await
+            .unwrap();
+        let mut outcomes = router.acquire_many(["c"]).outcomes();
+        let guard = block_after(outcomes.next()).await.unwrap().1.unwrap();
+        block_after(guard.downgrade()).await.unwrap();
+        let term = block_after(router.election("e").campaign(""))
+            .await
+            .unwrap();
+        block_after(router.inspect("e")).await.unwrap();
+        block_after(router.watch("e").next())
+            .await
+            .unwrap()
+            .unwrap();
+        block_after(term.resign()).await.unwrap();
+        block_after(router.check_ready()).await.unwrap();
+        block_after(router.rebalancer().resume(|_| ()))
+            .await
+            .unwrap_err();
+        block_after(router.graceful_shutdown(ms(0))).await;
+    };
+    tokio::spawn(calls).await.unwrap();
+}
+
+/// In memory, the release does not wait, and wakes the next caller on the same worker.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_that_blocks_after_its_release_does_not_stall_the_next_holder() {
+    for_each_kind(&ARMS, async |kind, _, [router, _]| {
+        for is_awaited in [true, false] {
+            let router = router.clone();
+            let holder = async move {
+                let mut next = None;
+                let queue = async {
+                    let other = router.clone();
+                    next = Some(tokio::spawn(async move { drop(kind.block(&other).await) }));
+                    eventually(TEST_TIMEOUT, "it waits", || router.stats().waiting > 0).await;
+                };
+                if is_awaited {
+                    kind.with(router.clone(), queue).await;
+                } else {
+                    let _held = kind.lock(&router, TEST_TIMEOUT).await.unwrap();
+                    queue.await;
+                }
+                let next = next.unwrap();
+                wait_until(TEST_TIMEOUT, "the next caller gets it", || {
+                    next.is_finished()
+                });
+            };
+            tokio::spawn(holder).await.unwrap();
+        }
+    })
+    .await;
+}

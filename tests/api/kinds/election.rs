@@ -68,3 +68,24 @@ async fn a_term_ends_with_its_lease_and_the_next_one_follows() {
     let elected = timeout(TEST_TIMEOUT, elected).await.expect("a leader");
     assert!(elected.unwrap().unwrap().number() > number);
 }
+
+/// The remedy in the guide: by default, ringlock's threads would renew the term for good.
+#[test]
+fn a_deadlocked_leader_on_its_own_runtime_loses_its_term() {
+    use ringlock_test_support::{Arm, BRIEF_TTL, Cluster, TEST_TIMEOUT};
+
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let [leader, standby] = [(); 2].map(|()| {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_all().build().unwrap()
+    });
+    let campaign = async || {
+        let router = cluster.router_on_this_thread(1).await;
+        let election = router.election("scheduler").ttl(BRIEF_TTL);
+        let term = tokio::time::timeout(TEST_TIMEOUT, election.campaign("")).await;
+        term.unwrap().unwrap()
+    };
+    // From here on, the leader's runtime makes no progress.
+    let first = leader.block_on(campaign());
+    assert!(standby.block_on(campaign()).number() > first.number());
+}

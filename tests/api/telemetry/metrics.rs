@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use metrics::{Key, KeyName, Metadata, SharedString, Unit};
 use metrics_exporter_prometheus::PrometheusHandle;
 use ringlock::{Change, Error, Init, Loss, MemoryNode, NodeConfig, Router, RouterBuilder};
 
 use ringlock_test_support::{
-    BRIEF_TTL, KEY, RedisServer, TEST_TIMEOUT, is_waiting, ms, name, until_ok,
+    BRIEF_TTL, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, is_waiting, ms, name, until_ok,
 };
 
 /// What the recorders have recorded so far.
@@ -405,4 +406,74 @@ fn a_node_that_joins_later_reports_to_the_thread_local_recorders() {
         })
         .await;
     });
+}
+
+/// A recorder that notes on which threads its updates arrive, and whether those have a runtime.
+#[derive(Clone, Default)]
+struct Places(std::sync::Arc<parking_lot::Mutex<BTreeSet<(String, bool)>>>);
+
+impl Places {
+    fn record(&self) {
+        let thread = std::thread::current().name().unwrap_or_default().to_owned();
+        let has_runtime = tokio::runtime::Handle::try_current().is_ok();
+        self.0.lock().insert((thread, has_runtime));
+    }
+}
+
+impl metrics::CounterFn for Places {
+    fn increment(&self, _: u64) {
+        self.record();
+    }
+
+    fn absolute(&self, _: u64) {}
+}
+
+impl metrics::HistogramFn for Places {
+    fn record(&self, _: f64) {
+        self.record();
+    }
+}
+
+impl metrics::Recorder for Places {
+    fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn register_counter(&self, _: &Key, _: &Metadata<'_>) -> metrics::Counter {
+        metrics::Counter::from_arc(std::sync::Arc::new(self.clone()))
+    }
+
+    fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> metrics::Gauge {
+        metrics::Gauge::noop()
+    }
+
+    fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> metrics::Histogram {
+        metrics::Histogram::from_arc(std::sync::Arc::new(self.clone()))
+    }
+}
+
+#[tokio::test]
+async fn a_recorder_is_called_in_the_applications_runtime_and_never_by_a_thread_that_renews() {
+    let (server, places) = (RedisServer::start(), Places::default());
+    let _recorder = metrics::set_default_local_recorder(&places);
+    let builder = Router::builder().node("a", server.url()).init(Init::Now);
+    let router = builder.connect().await.unwrap();
+    let _guard = router
+        .acquire(KEY)
+        .ttl(RENEWED_TTL)
+        .keep_alive()
+        .await
+        .unwrap();
+    let helper = ("ringlock-helper".to_owned(), true);
+    // No caller is left to report the renewals.
+    ringlock_test_support::wait_until(4 * TEST_TIMEOUT, "the helper reports", || {
+        router.stats().extended > 0 && places.0.lock().contains(&helper)
+    });
+    let places = places.0.lock();
+    assert!(
+        places.iter().all(|it| it.0 != "ringlock" && it.1),
+        "{places:?}"
+    );
 }

@@ -14,12 +14,14 @@ mod cluster;
 pub mod edition;
 pub mod fake;
 pub mod fork;
+pub mod log;
 pub mod node;
 mod polling;
 mod redis_cluster;
 pub mod sentinel;
 pub mod server;
 pub mod shim;
+mod stalled_file;
 mod users;
 
 use std::cell::RefCell;
@@ -35,6 +37,7 @@ pub use polling::{eventually, pause_since, until_ok, wait_until};
 pub use redis_cluster::RedisCluster;
 pub use ringlock_servers::{process, proxy};
 pub use server::RedisServer;
+pub use stalled_file::StalledFile;
 pub use users::{least_user, operators_rights, queue_rights, retention_rights, sharing_rights};
 
 /// A key to contend for.

@@ -6,23 +6,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use crate::config::credentials::CredentialsFile;
 use crate::config::node_url::{self, Endpoint, Login, NodeUrl};
 use crate::config::{NodeConfig, Password, TlsConfig};
+use crate::node::redis::connection::reread::{MAX_FILE_READS, Reread};
 use crate::node::redis::options::RedisOptions;
 
-/// The most calls of a password callback that run for one node at a time.
-const MAX_PASSWORD_CALLS: usize = 8;
+/// What every connection to a node reads anew, with the last answers.
+pub(super) struct Sources {
+    /// The node's entry in the configuration file, if that has changed.
+    pub(super) entry: Reread<Option<NodeConfig>>,
+    /// The node's own password, and those that edits of the file have added.
+    pub(super) passwords: Mutex<Vec<(Password, Reread<String>)>>,
+    #[cfg(feature = "tls-no-provider")]
+    pub(super) tls: Reread<tokio_rustls::TlsConnector>,
+}
 
 /// A server, as a node's URL and options name it.
 pub(crate) struct Address {
     pub(crate) target: ConnectTarget,
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
-    /// Limits the threads that a hanging password callback can occupy.
-    pub(super) password_calls: Arc<Semaphore>,
+    pub(super) sources: Arc<Sources>,
     /// Where to reload the credentials from.
     pub(super) later_login: Option<CredentialsFile>,
     /// The configured entry with the same address, whose credentials are tried too.
@@ -117,7 +123,7 @@ impl Address {
             target,
             username: self.username.clone(),
             password: self.password.clone(),
-            password_calls: Arc::clone(&self.password_calls),
+            sources: Arc::clone(&self.sources),
             later_login: self.later_login.clone(),
             entry_at_address: self.entry_at_address.clone(),
             is_sentinel: self.is_sentinel,
@@ -198,7 +204,12 @@ impl Address {
             target,
             username,
             password,
-            password_calls: Arc::new(Semaphore::new(MAX_PASSWORD_CALLS)),
+            sources: Arc::new(Sources {
+                entry: Reread::new(MAX_FILE_READS).with_answer(None),
+                passwords: Mutex::default(),
+                #[cfg(feature = "tls-no-provider")]
+                tls: Reread::new(MAX_FILE_READS),
+            }),
             later_login: options.later_login.clone(),
             entry_at_address: options.entry_at_address.clone(),
             is_sentinel: false,

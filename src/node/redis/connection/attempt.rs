@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use crate::clock::{self, StallAwareTimeout};
 use crate::node::redis::connection::address::Address;
+use crate::node::redis::connection::reread::Fallback;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::time::Instant;
 
@@ -33,6 +34,9 @@ const NO_DESCRIPTORS: &[i32] = if cfg!(windows) { &[10_024] } else { &[23, 24] }
 pub(crate) struct Attempt {
     pub(crate) deadline: Instant,
     step: Mutex<&'static str>,
+    /// A query must see where a name leads now (C16). A node's own connection may return to the
+    /// address that it had, because those queries check it like one that was never lost.
+    pub(super) lookup_fallback: Fallback,
     /// Shared with the attempt's [first half](Self::first_half).
     lacks_descriptors: Arc<AtomicBool>,
 }
@@ -41,13 +45,17 @@ impl Attempt {
     /// An attempt with nine tenths of `connect_timeout`: the rest is for
     /// reporting why it failed.
     pub(crate) fn begin(connect_timeout: Duration) -> Self {
-        Self::until(clock::now() + limit(connect_timeout))
+        Self {
+            lookup_fallback: Fallback::LastAnswer,
+            ..Self::until(clock::now() + limit(connect_timeout))
+        }
     }
 
     pub(crate) fn until(deadline: Instant) -> Self {
         Self {
             deadline,
             step: Mutex::new("connecting"),
+            lookup_fallback: Fallback::None,
             lacks_descriptors: Arc::default(),
         }
     }
@@ -91,6 +99,7 @@ impl Attempt {
         let now = clock::now();
         Self {
             lacks_descriptors: Arc::clone(&self.lacks_descriptors),
+            lookup_fallback: self.lookup_fallback,
             ..Self::until(now + self.deadline.saturating_since(now) / 2)
         }
     }

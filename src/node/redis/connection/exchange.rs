@@ -144,13 +144,17 @@ impl<'a> Exchange<'a> {
         let denied = |problem| NodeError::new(NodeErrorKind::Denied, problem);
         let mut refusal = None;
         // Read again for every connection, because they may have changed.
-        for current in self.address.credentials().map_err(denied)? {
+        attempt.set_step("the configuration file is still being read");
+        for current in self.address.credentials().await.map_err(denied)? {
             let user = current.username.as_deref();
-            attempt.set_step("the password provider does not return");
+            attempt.set_step(match &current.password {
+                Some(password) if password.is_callback() => "the password provider does not return",
+                _ => "the password_file is still being read",
+            });
             let logins = match (&current.password, user) {
                 (Some(password), _) => Some(self.address.logins(password, user).await),
                 // A user without a password is still that user, and never the default user.
-                (None, Some(_)) => Some(Password::written("").logins(user)),
+                (None, Some(_)) => Some(self.address.logins(&Password::written(""), user).await),
                 (None, None) => None,
             };
             attempt.set_step("the server does not answer the login");

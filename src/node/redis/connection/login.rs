@@ -4,18 +4,21 @@
 //! be in the file by now, or in an entry with the same address. For a configured node, an edited
 //! file adds credentials to try.
 
-use std::sync::Arc;
+use std::io;
 
-use tokio::sync::oneshot;
-
+use crate::config::credentials::CredentialsFile;
 use crate::config::node_url::Login;
 use crate::config::{NodeConfig, Password, expand_variables};
 use crate::node::redis::connection::address::{Address, ConnectTarget};
+use crate::node::redis::connection::reread::{Fallback, MAX_FILE_READS, Reread};
 use crate::node::redis::options::RedisOptions;
 use crate::runtime::application::ApplicationContext;
 
 /// The URL parameters with the credentials for sentinels.
 const SENTINEL_LOGIN: &str = "sentinel_user and sentinel_password";
+
+/// The most calls of a password callback that run for one node at a time.
+const MAX_PASSWORD_CALLS: usize = 8;
 
 /// One set of credentials to try.
 pub(super) struct Credentials {
@@ -31,10 +34,10 @@ impl Address {
     ///
     /// # Errors
     /// The node's entry in the configuration is invalid.
-    pub(super) fn credentials(&self) -> Result<Vec<Credentials>, String> {
+    pub(super) async fn credentials(&self) -> Result<Vec<Credentials>, String> {
         let mut reloaded = None;
         if let Some(file) = &self.later_login
-            && let Some(entry) = file.reload()
+            && let Some(entry) = self.reload(file).await
         {
             let own = self.credentials_of(&entry, &file.to_string());
             // The entry of a new node replaces its inherited login. But nodes often share their
@@ -58,27 +61,52 @@ impl Address {
         Ok(all)
     }
 
-    /// Reads `password`. A callback gets a thread of its own, because it may block.
+    async fn reload(&self, file: &CredentialsFile) -> Option<NodeConfig> {
+        let file = file.clone();
+        #[expect(clippy::disallowed_methods, reason = "runs on a helper")]
+        let entry = (self.sources.entry).get(Fallback::LastAnswer, move || Ok(file.reload()));
+        entry.await.ok()?
+    }
+
+    /// Reads `password`, and returns the logins to try with it.
     pub(super) async fn logins(
         &self,
         password: &Password,
         user: Option<&str>,
     ) -> Result<Vec<Login>, String> {
-        if !password.is_callback() {
-            return password.logins(user);
+        if let Some(text) = password.fixed() {
+            return Ok(password.logins(text, user));
         }
-        let slot = Arc::clone(&self.password_calls).acquire_owned().await;
-        let (password, user) = (password.clone(), user.map(str::to_owned));
-        let (application, (sender, logins)) = (ApplicationContext::current(), oneshot::channel());
-        let call = move || {
-            let _slot = slot;
-            let _ = sender.send(application.call(|| password.logins(user.as_deref())));
+        let (own, signals) = (password.clone(), ApplicationContext::current().signals);
+        #[expect(clippy::disallowed_methods, reason = "runs on a helper")]
+        let read = move || {
+            // A program that the callback starts inherits its signal mask, and must not ignore TERM.
+            let text = if own.is_callback() {
+                signals.apply_during(|| own.get())
+            } else {
+                own.get()
+            };
+            text.map_err(io::Error::other)
         };
-        let thread = std::thread::Builder::new().name("ringlock-login".into());
-        thread
-            .spawn(call)
-            .map_err(|error| format!("cannot start a thread for the password provider: {error}"))?;
-        logins.await.map_err(|_| "the password provider panicked")?
+        let text = self
+            .source_of(password)
+            .get(Fallback::LastAnswer, read)
+            .await;
+        Ok(password.logins(&text.map_err(|error| error.to_string())?, user))
+    }
+
+    fn source_of(&self, password: &Password) -> Reread<String> {
+        let mut sources = self.sources.passwords.lock();
+        if let Some((_, source)) = sources.iter().find(|(known, _)| known == password) {
+            return source.clone();
+        }
+        let source = Reread::new(if password.is_callback() {
+            MAX_PASSWORD_CALLS
+        } else {
+            MAX_FILE_READS
+        });
+        sources.push((password.clone(), source.clone()));
+        source
     }
 
     /// Returns the credentials that the address was created with.
@@ -132,8 +160,8 @@ mod tests {
     use super::*;
     use crate::config::Config;
 
-    #[test]
-    fn an_edited_file_adds_a_user_but_not_the_default_user() {
+    #[tokio::test]
+    async fn an_edited_file_adds_a_user_but_not_the_default_user() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let write = |login: &str| {
             let text = format!("[[node]]\nname = 'a'\nurl = 'redis://{login}127.0.0.1'");
@@ -146,7 +174,7 @@ mod tests {
             Address::from_node(&node.url, &RedisOptions::from_config(&config, node)).unwrap();
         for (login, expected) in [("second:pw@", &["first", "second"][..]), ("", &["first"])] {
             write(login);
-            let all = address.credentials().unwrap().into_iter();
+            let all = address.credentials().await.unwrap().into_iter();
             let users: Vec<_> = all.map(|it| it.username.unwrap_or_default()).collect();
             assert_eq!(users, expected);
         }

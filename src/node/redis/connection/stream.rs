@@ -105,10 +105,15 @@ async fn open_tls(
     address: &Address,
     attempt: &Attempt,
 ) -> io::Result<Stream> {
+    use crate::node::redis::connection::reread::Fallback;
     use crate::node::redis::connection::{system_roots, tls};
 
     let open = || async {
-        let connector = tls::connector(&address.tls, &address.names)?;
+        attempt.set_step("the TLS certificates are still being read");
+        let (config, names) = (address.tls.clone(), address.names.clone());
+        #[expect(clippy::disallowed_methods, reason = "runs on a helper")]
+        let read = move || tls::connector(&config, &names);
+        let connector = address.sources.tls.get(Fallback::LastAnswer, read).await?;
         let name = tls::server_name(host)?;
         let stream = open_tcp(host, port, attempt).await?;
         attempt.set_step(
@@ -132,7 +137,7 @@ async fn open_tls(
 async fn open_tcp(host: &str, port: u16, attempt: &Attempt) -> io::Result<TcpStream> {
     loop {
         attempt.set_step("the DNS lookup timed out");
-        let found = lookup::resolve(host, port)
+        let found = lookup::resolve(host, port, attempt.lookup_fallback)
             .await
             .inspect_err(|error| attempt.record_error(error))?;
         attempt.set_step("the server does not accept connections");

@@ -18,6 +18,7 @@ const CACHE_TTL: Duration = Duration::from_secs(600);
 static CACHE: ArcSwapOption<(Arc<RootCertStore>, Instant)> = ArcSwapOption::const_empty();
 
 /// Returns the system's CA certificates.
+#[expect(clippy::disallowed_methods, reason = "listed in clippy.toml")]
 pub(super) fn get() -> Arc<RootCertStore> {
     if let Some((roots, read_at)) = CACHE.load().as_deref()
         && clock::now() < *read_at + CACHE_TTL

@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
-use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
+use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{
@@ -24,7 +24,7 @@ use crate::config::{TlsConfig, text_file};
 use crate::node::redis::connection::system_roots;
 use crate::proto::node::message::NodeErrorKind;
 
-/// A connector that trusts what `config` names.
+/// A connector that trusts what `config` names. Reads files, so it may block.
 ///
 /// The files are read again for every connection: a renewed certificate is
 /// picked up by the next one.
@@ -53,9 +53,10 @@ pub(crate) fn connector(config: &TlsConfig, names: &[String]) -> io::Result<TlsC
             ));
         }
     };
-    Ok(TlsConnector::from(Arc::new(
-        client.map_err(io::Error::other)?,
-    )))
+    let mut client = client.map_err(io::Error::other)?;
+    // Connections can share a connector, and each must verify its server's certificate.
+    client.resumption = Resumption::disabled();
+    Ok(TlsConnector::from(Arc::new(client)))
 }
 
 /// Returns true if a handshake failed because the server's certificate was rejected.
@@ -110,6 +111,7 @@ impl Verifier {
         let others = config.name.iter().chain(names);
         let others = others.map(|name| server_name(name));
         let named = config.ca.as_deref().map(certificates).transpose()?;
+        #[expect(clippy::disallowed_methods, reason = "part of `connector`")]
         let store = named.clone().map_or_else(system_roots::get, |named| {
             let mut store = RootCertStore::empty();
             store.add_parsable_certificates(named);
@@ -248,6 +250,7 @@ fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
 }
 
 /// Reads a PEM file. Comments between the certificates may have any encoding.
+#[expect(clippy::disallowed_methods, reason = "part of `connector`")]
 fn pem(path: &Path) -> io::Result<Vec<u8>> {
     let bytes = std::fs::read(path).map_err(|error| about(path, error))?;
     let text = text_file::decode(bytes.clone());
@@ -258,6 +261,10 @@ fn pem(path: &Path) -> io::Result<Vec<u8>> {
 pub(crate) fn remedy(error: &io::Error) -> Option<(NodeErrorKind, &'static str)> {
     use AlertDescription as Alert;
     let error = error.get_ref()?;
+    // Attempts that share a read also share its error.
+    if let Some(shared) = error.downcast_ref::<Arc<io::Error>>() {
+        return remedy(shared);
+    }
     let unfit = |remedy| Some((NodeErrorKind::Unsuitable, remedy));
     if error.is::<NoProvider>() {
         return unfit(

@@ -54,6 +54,7 @@ use crate::proto::membership::member_check::MemberCheck;
 use crate::proto::node::message::{NodeError, Reply, Request};
 use crate::proto::time::Instant;
 use crate::runtime::fork::ProcessOrigin;
+use crate::runtime::helper::without_blocking;
 use crate::runtime::wake::Batching;
 use crate::telemetry::metrics::PipelineMeter;
 
@@ -234,7 +235,9 @@ impl Pipeline {
                 break;
             };
             if !queue.is_empty() {
-                writer.fill(queue, &mut answers, &self.meter.batch, &self.evictions);
+                without_blocking(|| {
+                    writer.fill(queue, &mut answers, &self.meter.batch, &self.evictions)
+                });
                 if writer.schedule_flush(queue.len()) {
                     self.attention.notify_one();
                 }
@@ -256,7 +259,7 @@ impl Pipeline {
             let Some(writer) = writer else { break };
             writer.end_sending(bytes, sent.unwrap_or_else(give_up));
         }
-        self.meter.queue.set(state.queue.len() as u32);
+        without_blocking(|| self.meter.queue.set(state.queue.len() as u32));
         drop(state);
         deliver(&mut answers);
     }

@@ -384,13 +384,14 @@ impl Tracker {
 }
 
 impl Flush for Tracker {
-    fn start_flush(&self) {
+    fn start_flush(&self) -> u64 {
         let mut state = self.state.lock();
         state.is_flushing = state.is_connected;
         self.changed.notify_one();
+        0
     }
 
-    fn is_flushed(&self) -> bool {
+    fn is_flushed(&self, _: u64) -> bool {
         !self.state.lock().is_flushing
     }
 }

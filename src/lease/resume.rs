@@ -1,0 +1,142 @@
+//! How every public future resumes its caller.
+//!
+//! A tokio worker keeps the task that it has woken last in its *LIFO slot*, from which no other worker
+//! can steal. The slot may be full when a caller resumes: the call has woken another caller, or it was
+//! itself woken from another thread and has overtaken the slot. If the caller then blocked, that task
+//! would stall. So the call spawns an empty task, which pushes it out to a queue that others can reach.
+//! Yielding would do too, but a ready result, such as the loss of a lease, must not be held back.
+//!
+//! A caller that is not one of several workers is typically `main` or a test. It may exit, or check
+//! its telemetry, right after the call. So it first lets the log and the metrics catch up.
+
+use std::cell::Cell;
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::runtime::Handle;
+
+use crate::runtime::fork::ProcessOrigin;
+use crate::runtime::{helper, wake};
+use crate::telemetry::handles;
+
+thread_local! {
+    /// Set while a public future is polled. Those inside it, as for each key of a set, leave the work to it.
+    static IS_NESTED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Awaits `work`, and resumes the caller.
+pub(crate) fn resume<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
+    let mut resume = Resume::default();
+    poll_fn(move |context| resume.poll(|| Pin::new(&mut work).poll(context)))
+}
+
+/// Resumes the caller when a call completes, and when this value is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct Resume {
+    has_waited: bool,
+}
+
+impl Resume {
+    /// For a function that nearly always waits, and keeps the result until it returns.
+    pub(crate) fn on_return() -> Self {
+        Self { has_waited: true }
+    }
+
+    #[inline]
+    pub(crate) fn poll<T>(&mut self, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
+        let polled = {
+            let _restore = scopeguard::guard(IS_NESTED.replace(true), |it| IS_NESTED.set(it));
+            poll()
+        };
+        if polled.is_ready() {
+            return_to_caller(std::mem::take(&mut self.has_waited));
+        } else {
+            self.has_waited = true;
+        }
+        polled
+    }
+}
+
+impl Drop for Resume {
+    fn drop(&mut self) {
+        if self.has_waited {
+            return_to_caller(true);
+        }
+    }
+}
+
+/// Prepares the current thread for the application's code, which may block it.
+#[inline]
+pub(crate) fn return_to_caller(has_waited: bool) {
+    if IS_NESTED.get() || helper::must_not_block() {
+        return;
+    }
+    let may_be_full = wake::take_wake() || has_waited;
+    if !(may_be_full || helper::has_backlog() || handles::has_pending()) {
+        return;
+    }
+    let runtime = tokio::task::try_id().and_then(|_| Handle::try_current().ok());
+    match runtime.filter(|it| it.metrics().num_workers() > 1) {
+        Some(runtime) if may_be_full => drop(runtime.spawn(async {})),
+        Some(_) => {}
+        None => {
+            helper::catch_up();
+            handles::report_pending();
+        }
+    }
+}
+
+/// A public future that its caller can store. It runs only in the process that created it.
+///
+/// In a forked child it immediately returns a fallback value. The awaited event happens in the
+/// parent, and the future's mutexes may be held by threads that do not exist in the child.
+pub(crate) struct SameProcess<F: Future> {
+    origin: ProcessOrigin,
+    work: Option<F>,
+    elsewhere: fn() -> F::Output,
+    /// After `work`, so that a canceled call has passed its turn on by then.
+    resume: Resume,
+}
+
+impl<F: Future> SameProcess<F> {
+    #[inline]
+    pub(crate) fn new(origin: &ProcessOrigin, work: F, elsewhere: fn() -> F::Output) -> Self {
+        Self {
+            origin: origin.clone(),
+            work: Some(work),
+            elsewhere,
+            resume: Resume::default(),
+        }
+    }
+}
+
+impl<F: Future + Unpin> Future for SameProcess<F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        if self.origin.is_forked_child() {
+            return Poll::Ready((self.elsewhere)());
+        }
+        let Self { work, resume, .. } = &mut *self;
+        match work {
+            Some(work) => resume.poll(|| Pin::new(work).poll(context)),
+            None => Poll::Pending,
+        }
+    }
+}
+
+impl<F: Future> Drop for SameProcess<F> {
+    fn drop(&mut self) {
+        if self.origin.is_forked_child() {
+            std::mem::forget((self.work.take(), std::mem::take(&mut self.resume)));
+        }
+    }
+}
+
+impl<F: Future> fmt::Debug for SameProcess<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SameProcess").finish_non_exhaustive()
+    }
+}
