@@ -24,10 +24,9 @@ const WITH_SNAPSHOTS: &[&str] = &["--save", "900 1"];
 
 fn builder(urls: &[String]) -> RouterBuilder {
     let nodes = urls.iter().enumerate();
-    let builder = nodes.fold(
-        Router::builder().on_current_runtime(),
-        |builder, (index, url)| builder.node(name(index), url),
-    );
+    let builder = nodes.fold(Router::builder(), |builder, (index, url)| {
+        builder.node(name(index), url)
+    });
     builder.init(Init::Now).ttl(MAX_TTL).configure(|config| {
         config.router.max_ttl = MAX_TTL;
         config.router.view_lease = VIEW_LEASE;

@@ -27,10 +27,9 @@ const FORGETS: [&[&[&str]]; 3] = [
 
 fn builder(servers: &[&RedisServer], max_ttl: Duration) -> RouterBuilder {
     let named = servers.iter().enumerate();
-    let builder = named.fold(
-        Router::builder().on_current_runtime(),
-        |builder, (index, server)| builder.node(name(index), server.url()),
-    );
+    let builder = named.fold(Router::builder(), |builder, (index, server)| {
+        builder.node(name(index), server.url())
+    });
     builder.ttl(ms(200)).configure(move |config| {
         // Several nodes also wait for the view lease.
         (config.router.max_ttl, config.router.view_lease) = (max_ttl, ms(100));

@@ -112,13 +112,10 @@ async fn refused_by(router: &Router, key: &str, node: &str) -> Error {
 }
 
 fn short(builder: RouterBuilder) -> RouterBuilder {
-    builder
-        .on_current_runtime()
-        .ttl(ms(200))
-        .configure(|config| {
-            config.router.max_ttl = MAX_TTL;
-            config.router.view_lease = VIEW_LEASE;
-        })
+    builder.ttl(ms(200)).configure(|config| {
+        config.router.max_ttl = MAX_TTL;
+        config.router.view_lease = VIEW_LEASE;
+    })
 }
 
 /// A server refuses all writes while it has fewer replicas.
@@ -297,10 +294,7 @@ async fn taken_over(arm: Arm) {
 async fn one_of_five_that_lost_its_data_grants_nothing() {
     for arm in ARMS {
         let mut cluster = Cluster::start(arm, 5);
-        let sharded = cluster
-            .builder()
-            .on_current_runtime()
-            .override_replicas("q/", 5);
+        let sharded = cluster.builder().override_replicas("q/", 5);
         let router = sharded.connect().await.unwrap();
         let lost = 2;
         let key = keys_of(&router, lost).next().unwrap();
@@ -362,7 +356,13 @@ async fn a_cluster_that_lost_everything_starts_again_above_its_fences() {
             let mut cluster = Cluster::start(arm, 3);
             // Each start waits for the longest ttl, whatever the setting for
             // the first start.
-            let connect = || short(cluster.builder()).replicas(replicas).connect();
+            // The routers must not act between two of the faults.
+            let connect = || {
+                short(cluster.builder())
+                    .on_current_runtime()
+                    .replicas(replicas)
+                    .connect()
+            };
             let routers = [connect().await.unwrap(), connect().await.unwrap()];
             let mut highest = Fence::new(0, 1).unwrap();
             for _ in 0..2 {
@@ -640,7 +640,12 @@ async fn a_server_that_restarted_with_its_data_is_trusted_on_operator_override()
             let other = connect_to(&server, true).await;
             assert!(other.try_acquire(KEY).await.unwrap_err().is_contention());
         } else {
-            refused_by(&router, "other", "a").await;
+            fails_with(
+                &router,
+                "other",
+                &["a restart or failover may have lost locks"],
+            )
+            .await;
         }
     }
 }
@@ -648,10 +653,7 @@ async fn a_server_that_restarted_with_its_data_is_trusted_on_operator_override()
 async fn connect_to(server: &RedisServer, is_durable: bool) -> Router {
     let mut node = NodeConfig::new("a", server.url());
     node.durable = is_durable;
-    let builder = Router::builder()
-        .on_current_runtime()
-        .init(Init::Now)
-        .node_config(node);
+    let builder = Router::builder().init(Init::Now).node_config(node);
     builder.connect().await.unwrap()
 }
 
@@ -753,7 +755,13 @@ async fn a_majority_that_lost_its_data_starts_again_above_its_fences() {
             // in.
             for lost in [&[0, 1, 2][..], &[4, 3, 2, 1, 0]] {
                 let mut cluster = Cluster::start(arm, 5);
-                let connect = || short(cluster.builder()).replicas(replicas).connect();
+                // The routers must not act between two of the faults.
+                let connect = || {
+                    short(cluster.builder())
+                        .on_current_runtime()
+                        .replicas(replicas)
+                        .connect()
+                };
                 let routers = [connect().await.unwrap(), connect().await.unwrap()];
                 let guard = granted(&routers[0], KEY).await;
                 let mut highest = guard.fence();
@@ -844,7 +852,12 @@ async fn fails_with(router: &Router, key: &str, parts: &[&str]) {
 async fn a_lost_cluster_reports_the_nodes_it_waits_for() {
     for arm in ARMS {
         let mut cluster = Cluster::start(arm, 5);
-        let router = short(cluster.builder()).connect().await.unwrap();
+        // The router must not act between two of the faults.
+        let router = short(cluster.builder())
+            .on_current_runtime()
+            .connect()
+            .await
+            .unwrap();
         let key = keys_of(&router, 0).next().unwrap();
         // The others could vote if they answered.
         cluster.nodes[0].wipe();

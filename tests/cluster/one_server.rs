@@ -43,10 +43,9 @@ struct Outcome {
 
 fn builder(servers: &[&RedisServer], setting: OnDataLoss, max_ttl: Duration) -> RouterBuilder {
     let named = servers.iter().enumerate();
-    let builder = named.fold(
-        Router::builder().on_current_runtime(),
-        |all, (index, it)| all.node(name(index), it.url()),
-    );
+    let builder = named.fold(Router::builder(), |all, (index, it)| {
+        all.node(name(index), it.url())
+    });
     let builder = builder
         .on_data_loss(setting)
         .ttl(max_ttl)

@@ -58,7 +58,7 @@ fn spares(builder: RouterBuilder, cluster: &Cluster, members: usize) -> RouterBu
 
 async fn connect(cluster: &Cluster, members: usize, replicas: usize) -> Router {
     let builder = builder(cluster, members).replicas(replicas);
-    builder.on_current_runtime().connect().await.unwrap()
+    builder.connect().await.unwrap()
 }
 
 /// The configuration of a node that joins.

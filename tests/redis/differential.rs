@@ -35,11 +35,10 @@ use std::collections::HashSet;
 use std::time::Instant;
 
 use rand::RngExt;
-use ringlock::node::Node;
 use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
 use ringlock::proto::node::message::{Reply, Request, ViewId};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::{Inbox, ask, now};
+use ringlock_test_support::node::{ask, submit_together};
 use ringlock_test_support::{RedisServer, amount, seed};
 
 use generator::{Generator, KEYS, MANY_KEYS, document};
@@ -209,11 +208,7 @@ async fn batches(
             pair.expect(request.clone());
             requests.push(request);
         }
-        let inbox = Inbox::new(requests.len());
-        for (index, request) in requests.into_iter().enumerate() {
-            pair.node
-                .submit(request, now() + REQUEST_TIMEOUT, inbox.slot(index));
-        }
+        let inbox = submit_together(&pair.node, requests, REQUEST_TIMEOUT);
         let answers = inbox.all(REQUEST_TIMEOUT).await;
         let numbered = answers.iter().enumerate();
         numbered.for_each(|(number, got)| pair.compare(number, got));
@@ -254,8 +249,7 @@ async fn with_restarts(edition: Edition, encoding: Encoding) {
 async fn a_takeover_keeps_the_time_in_quarantine() {
     for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &FORGETFUL);
-        let node =
-            RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).expect("a node");
+        let node = RedisNode::new(&server.url(), RedisOptions::default()).expect("a node");
         let mut client = server.client();
         let quarantine = async |from: Option<&str>, serving, to: &str| {
             let request = Request::Quarantine {
@@ -434,8 +428,7 @@ async fn a_wait_counts_from_the_first_request_for_its_nonce_and_placeholder() {
     ];
     for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &FORGETFUL);
-        let node =
-            RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).expect("a node");
+        let node = RedisNode::new(&server.url(), RedisOptions::default()).expect("a node");
         let mut table = ringlock::proto::node::lock_table::LockTable::new("run");
         for ((request, expected), hour) in steps.iter().zip(0..) {
             let specified = table.apply(

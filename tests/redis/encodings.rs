@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use ringlock::node::Node;
 use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
 use ringlock::proto::lease::Ttl;
 use ringlock::proto::node::message::{Answer, Reply, Request, ViewId};
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::{Inbox, VIEW, acquire, ask, now, release, serving};
+use ringlock_test_support::node::{VIEW, acquire, ask, release, serving, submit_together};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -39,10 +38,7 @@ pub(crate) async fn together(
     let last = Request::Inspect { view: VIEW, key };
     let ahead = std::iter::repeat_n(Request::Status, AHEAD - 1).chain([last]);
     let requests: Vec<_> = ahead.chain(requests).collect();
-    let inbox = Inbox::new(requests.len());
-    for (index, request) in requests.into_iter().enumerate() {
-        node.submit(request, now() + LONG, inbox.slot(index));
-    }
+    let inbox = submit_together(node, requests, LONG);
     inbox.all(LONG).await.split_off(AHEAD)
 }
 
@@ -280,7 +276,7 @@ async fn entries_made_under_another_view_are_released() {
 async fn the_first_acquire_under_a_view_is_a_script() {
     let (server, _) = newest().await;
     without_shared_checks(&server);
-    let node = RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).unwrap();
+    let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
     ask(&node, Request::Status, LONG).await.unwrap();
     let other = ViewId { epoch: 2, ..VIEW };
     let under = |name, view| {
@@ -328,7 +324,7 @@ async fn commands_that_the_user_may_not_use_are_done_without() {
     for denied in ["-msetex", "-delifeq"] {
         rights("+@all");
         without_shared_checks(&server);
-        let node = RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).unwrap();
+        let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
         works(&server, &node).await;
         rights(denied);
         stats(&server);
@@ -338,7 +334,7 @@ async fn commands_that_the_user_may_not_use_are_done_without() {
         // Two releases, and the requests ahead.
         assert_eq!(count(&stats, "evalsha"), 2 + 2 * AHEAD, "{denied}");
         assert_eq!(count(&stats, "delifeq"), 0, "{denied}");
-        let later = RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).unwrap();
+        let later = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
         works(&server, &later).await;
     }
 }
@@ -354,7 +350,7 @@ async fn an_encoding_is_a_limit() {
         (Encoding::Command, [true, true, true, true]),
     ] {
         let options = RedisOptions::default().encoding(encoding);
-        let node = RedisNode::on_current_runtime(&server.url(), options).unwrap();
+        let node = RedisNode::new(&server.url(), options).unwrap();
         ask(&node, acquire("first", 1), LONG).await.unwrap();
         stats(&server);
         works(&server, &node).await;

@@ -198,7 +198,7 @@ async fn nodes(url: &str) -> Vec<Arc<RedisNode>> {
     let mut nodes = Vec::new();
     for encoding in [Encoding::Script, Encoding::Pipeline, Encoding::Command] {
         let options = RedisOptions::default().encoding(encoding);
-        let node = RedisNode::on_current_runtime(url, options).expect("a node");
+        let node = RedisNode::new(url, options).expect("a node");
         let answer = ask(&node, Request::Status, LONG).await;
         assert!(matches!(answer, Ok(Reply::Status(_))), "{answer:?}");
         nodes.push(Arc::new(node));
@@ -544,7 +544,7 @@ async fn durable_servers_are_no_exception() {
         let durable = || RedisOptions::default().durable(true);
         drop(serving(&server.url(), durable()).await);
         pair.part().await;
-        let node = RedisNode::on_current_runtime(&server.url(), durable()).unwrap();
+        let node = RedisNode::new(&server.url(), durable()).unwrap();
         assert!(is_granted(&ask(&node, acquire(KEY, 1), LONG).await));
         pair.disrupt(disruption).await;
         tokio::time::sleep(MAX_DETECTION_DELAY).await;

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use ringlock::node::Node;
 use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
-use ringlock::node::{Node, ReplyTo};
 use ringlock::proto::lease::{Key, Token, Ttl};
 use ringlock::proto::node::message::{
     Answer, Ballot, FenceCounterId, IfMissing, Reply, Request, Swap,
@@ -15,7 +15,7 @@ use ringlock::proto::node::message::{
 use ringlock::{Init, NodeError, NodeErrorKind, Released, Router};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{
-    DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, release, serving,
+    DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, release, serving, submit_together,
 };
 use ringlock_test_support::{RedisServer, amount, pause_since, wait_until};
 
@@ -571,8 +571,7 @@ async fn no_acquire_is_sent_again_behind_its_release() {
         let options = || RedisOptions::default().encoding(Encoding::Script);
         drop(serving(&url, options()).await);
         for (round, first) in [acquire("k", 1), extend("k", 2)].into_iter().enumerate() {
-            // On this runtime, no reply is read between two submits.
-            let node = RedisNode::on_current_runtime(&url, options()).unwrap();
+            let node = RedisNode::new(&url, options()).unwrap();
             ask(&node, Request::Document, LONG).await.unwrap();
             let mut admin = server.client();
             // RELEASE is the only script that the server has.
@@ -584,10 +583,8 @@ async fn no_acquire_is_sent_again_behind_its_release() {
                 ])
                 .exec(&mut admin)
                 .unwrap();
-            let inbox = Inbox::new(2);
-            node.submit(first, now() + LONG, inbox.slot(0));
-            node.submit(release("k", round as u128 + 1), now() + LONG, inbox.slot(1));
-            let answers = inbox.all(LONG).await;
+            let requests = vec![first, release("k", round as u128 + 1)];
+            let answers = submit_together(&node, requests, LONG).all(LONG).await;
             let error = answers[0].as_ref().unwrap_err();
             assert!(error.is_unsent(), "{edition:?}: {error:?}");
             assert_eq!(error.kind(), NodeErrorKind::NotReady, "{error}");
@@ -623,22 +620,20 @@ async fn a_swap_and_a_restore_keep_their_order_after_a_script_flush() {
     let server = RedisServer::start();
     drop(serving(&server.url(), RedisOptions::default()).await);
     let flushed = async || {
-        // On this runtime, no reply is read between two submits.
-        let node = RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).unwrap();
+        let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
         ask(&node, acquire("k", 1), LONG).await.unwrap();
         run(&mut server.client(), &["SCRIPT FLUSH"]);
         node
     };
-    let (node, inbox) = (flushed().await, Inbox::new(2));
-    node.submit(swap(1, 2, 1), now() + LONG, inbox.slot(0));
-    node.submit(swap(2, 1, 0), now() + LONG, inbox.slot(1));
+    let node = flushed().await;
+    let inbox = submit_together(&node, vec![swap(1, 2, 1), swap(2, 1, 0)], LONG);
     assert!(inbox.all(LONG).await[0].as_ref().unwrap_err().is_unsent());
 
     let swapped = ask(&node, swap(1, 3, 1), LONG).await;
     assert!(matches!(swapped, Ok(Reply::Granted { .. })), "{swapped:?}");
     let node = flushed().await;
-    node.submit(swap(3, 1, 0), now() + LONG, ReplyTo::nobody());
-    let swapped = ask(&node, swap(1, 4, 1), LONG).await;
+    let inbox = submit_together(&node, vec![swap(3, 1, 0), swap(1, 4, 1)], LONG);
+    let swapped = inbox.all(LONG).await.remove(1);
     assert!(matches!(swapped, Ok(Reply::Granted { .. })), "{swapped:?}");
 }
 

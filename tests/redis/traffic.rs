@@ -11,7 +11,9 @@ use ringlock::proto::node::lock_table::LockTable;
 use ringlock::proto::node::message::{Reply, Request};
 use ringlock::{Init, Router};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::node::{Inbox, acquire, adopt, ask, now, quarantine, release, serving};
+use ringlock_test_support::node::{
+    Inbox, acquire, adopt, ask, now, quarantine, release, serving, submit_together,
+};
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{RedisServer, TEST_TIMEOUT, eventually, ms};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -230,10 +232,7 @@ async fn the_clock_is_read_for_an_acquire_and_not_for_a_release() {
         for (requests, readings) in rounds {
             // A reading lasts for a millisecond.
             tokio::time::sleep(ms(2)).await;
-            let inbox = Inbox::new(requests.len());
-            for (index, request) in requests.into_iter().enumerate() {
-                node.submit(request, now() + LONG, inbox.slot(index));
-            }
+            let inbox = submit_together(&node, requests, LONG);
             assert!(inbox.all(LONG).await.iter().all(Result::is_ok));
             assert_eq!(calls(&server, "time"), readings, "{edition:?}");
         }

@@ -108,13 +108,13 @@ async fn ipv6_addresses() {
     locks(&format!("redis://[::1]:{port}")).await;
     locks(&format!("redis://[::1]:{port}/2")).await;
     // Errors and views contain the address in its URL form.
-    let node = RedisNode::on_current_runtime(
+    let node = RedisNode::new(
         &format!("redis://:pw@[::1]:{port}/2"),
         RedisOptions::default(),
     );
     assert_eq!(node.unwrap().address(), format!("redis://[::1]:{port}/2"));
     // The server does not listen on the IPv4 address.
-    let elsewhere = RedisNode::on_current_runtime(
+    let elsewhere = RedisNode::new(
         &format!("redis://127.0.0.1:{port}"),
         RedisOptions::default(),
     );
@@ -122,7 +122,7 @@ async fn ipv6_addresses() {
         .await
         .unwrap_err();
     assert_eq!(error.kind(), NodeErrorKind::Unreachable, "{error}");
-    let closed = RedisNode::on_current_runtime("redis://[::1]:1", RedisOptions::default()).unwrap();
+    let closed = RedisNode::new("redis://[::1]:1", RedisOptions::default()).unwrap();
     let error = ask(&closed, Request::Status, LONG).await.unwrap_err();
     assert!(
         format!("{error:#}").contains("redis://[::1]:1: "),
@@ -752,9 +752,7 @@ async fn a_promoted_replica_is_not_durable_whatever_the_operator_says() {
         .arg(&["NO", "ONE"])
         .exec(&mut client)
         .expect("REPLICAOF");
-    let promoted =
-        RedisNode::on_current_runtime(&replica.url(), RedisOptions::default().durable(true))
-            .unwrap();
+    let promoted = RedisNode::new(&replica.url(), RedisOptions::default().durable(true)).unwrap();
     grants_nothing(&promoted, &replica).await;
 }
 
@@ -816,8 +814,10 @@ async fn a_server_that_comes_back_empty_grants_nothing() {
 async fn a_queue_that_is_full_refuses_instead_of_growing() {
     const REQUESTS: usize = 70_000;
     let server = RedisServer::start();
-    let node = serving(&server.url(), RedisOptions::default()).await;
+    drop(serving(&server.url(), RedisOptions::default()).await);
     // No answer is read while this thread submits.
+    let node = RedisNode::on_current_runtime(&server.url(), RedisOptions::default()).unwrap();
+    status(&node).await;
     let inbox = Inbox::new(REQUESTS);
     for index in 0..REQUESTS {
         node.submit(

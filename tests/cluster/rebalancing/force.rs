@@ -212,7 +212,9 @@ async fn it_refuses_what_needs_no_force() {
         ] {
             let context = format!("{arm:?} {conditions:?} {abandoned:?}");
             let mut cluster = Cluster::start(arm, 3);
-            let router = connect(&cluster, 3, 3).await;
+            // The router must not exclude an emptied node before the force has seen it.
+            let router = builder(&cluster, 3).replicas(3).on_current_runtime();
+            let router = router.connect().await.unwrap();
             let view = router.route("k").unwrap().view;
             for (node, condition) in cluster.nodes.iter_mut().zip(conditions) {
                 match condition {

@@ -13,7 +13,7 @@ use crate::rebalancing::{apply, newcomer, stretched};
 async fn during_replacement(replicas: usize, test: impl AsyncFnOnce(&Cluster, &Router)) {
     let cluster = Cluster::start(Arm::Redis, replicas + 1);
     let builder = stretched(&cluster, replicas, 10).replicas(replicas);
-    let router = builder.on_current_runtime().connect().await.unwrap();
+    let router = builder.connect().await.unwrap();
     let change = Change::Replace {
         node: name(0),
         by: newcomer(&cluster, replicas),
@@ -47,7 +47,10 @@ async fn a_canceled_adoption_leaves_the_entry_on_the_new_owner() {
     during_replacement(1, async |cluster, router| {
         let text = router.acquire(KEY).await.unwrap().hand_over().unwrap();
         let mut adoption = router.adopt(&text).into_future();
+        // No reply may arrive before the first poll has ended.
+        cluster.nodes.iter().for_each(TestNode::stop);
         assert!(is_waiting(&mut adoption).await);
+        cluster.nodes.iter().for_each(TestNode::start);
         eventually(TEST_TIMEOUT, "both nodes swap", || router.stats().held == 1).await;
         drop(adoption);
         assert!(router.drained().await);

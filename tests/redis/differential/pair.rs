@@ -45,7 +45,7 @@ impl Pair {
         let mut options = RedisOptions::default();
         options.encoding = Some(encoding);
         options.literal = true;
-        let node = RedisNode::on_current_runtime(&server.url(), options).expect("a node");
+        let node = RedisNode::new(&server.url(), options).expect("a node");
         let mut client = server.client();
         let table = LockTable::new(incarnation(&mut client));
         Self {

@@ -35,12 +35,12 @@ async fn a_grant_is_not_taken_for_the_one_before() {
     for encoding in [Encoding::Script, Encoding::Pipeline, Encoding::Command] {
         let fake_server = FakeServer::before(&server).await;
         let options = RedisOptions::default().encoding(encoding);
-        let honest = RedisNode::on_current_runtime(&server.url(), options.clone()).unwrap();
+        let honest = RedisNode::new(&server.url(), options.clone()).unwrap();
         let held = format!("held by another {encoding:?}");
         ask(&honest, acquire(&held, 1), DEADLINE_MARGIN)
             .await
             .unwrap();
-        let node = RedisNode::on_current_runtime(&fake_server.url(), options).unwrap();
+        let node = RedisNode::new(&fake_server.url(), options).unwrap();
         ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
         drop_next(&fake_server);
         let lost = ask(&node, acquire("first", 2), ms(100)).await.unwrap_err();
@@ -81,7 +81,7 @@ async fn a_vote_is_not_taken_for_the_one_before() {
     let server = RedisServer::start();
     drop(serving(&server.url(), RedisOptions::default()).await);
     let fake_server = FakeServer::before(&server).await;
-    let node = RedisNode::on_current_runtime(&fake_server.url(), RedisOptions::default()).unwrap();
+    let node = RedisNode::new(&fake_server.url(), RedisOptions::default()).unwrap();
     ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
     let ballot = |round| Ballot { round, proposer: 1 };
     let prepare = Request::Prepare {
@@ -159,7 +159,7 @@ async fn with_rewritten_replies(
     const REQUESTS: usize = 40;
     let fake_server = FakeServer::before(server).await;
     let options = RedisOptions::default().encoding(encoding);
-    let node = RedisNode::on_current_runtime(&fake_server.url(), options).unwrap();
+    let node = RedisNode::new(&fake_server.url(), options).unwrap();
     ask(&node, Request::Status, DEADLINE_MARGIN).await.unwrap();
     let most = if encoding == Encoding::Script { 4 } else { 3 };
     let (how, until) = (rng.random_range(0..most), rng.random_range(0..30));

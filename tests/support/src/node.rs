@@ -1,6 +1,6 @@
 //! Direct requests to nodes, and a count of their answers.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,6 +13,7 @@ use ringlock::proto::node::message::{
 
 use crate::cluster::TestNode;
 use rustix::time::{ClockId, clock_gettime};
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 /// Returns the current time on the clock that node deadlines use.
@@ -27,6 +28,26 @@ pub async fn ask(node: &dyn Node, request: Request, limit: Duration) -> Answer {
     let inbox = Inbox::new(1);
     node.submit(request, now() + limit, inbox.slot(0));
     inbox.all(limit).await.remove(0)
+}
+
+/// Submits `requests` while ringlock's threads stand still, so that no reply is read between two of them.
+pub fn submit_together(node: &dyn Node, requests: Vec<Request>, limit: Duration) -> Arc<Inbox> {
+    // Two tests must not each hold one thread and wait for the other's.
+    static TURN: Mutex<()> = Mutex::new(());
+
+    let _turn = TURN.lock();
+    let stop = |runtime: Handle| {
+        let ((on_stop, stopped), (resume, resumed)) = (mpsc::channel(), mpsc::channel::<()>());
+        runtime.spawn(async move { on_stop.send(()).map(|()| resumed.recv()) });
+        let _ = stopped.recv();
+        resume
+    };
+    let _stopped: Vec<_> = ringlock::shared_runtimes().into_iter().map(stop).collect();
+    let inbox = Inbox::new(requests.len());
+    for (index, request) in requests.into_iter().enumerate() {
+        node.submit(request, now() + limit, inbox.slot(index));
+    }
+    inbox
 }
 
 /// Returns a handle for sending requests to the node without a router.
@@ -71,9 +92,9 @@ pub const VIEW: ViewId = ViewId {
     digest: 7,
 };
 
-/// A node that serves [`VIEW`]. It reads no reply while the test blocks its runtime.
+/// A node that serves [`VIEW`].
 pub async fn serving(url: &str, options: RedisOptions) -> RedisNode {
-    let node = RedisNode::on_current_runtime(url, options).expect("a node");
+    let node = RedisNode::new(url, options).expect("a node");
     for request in [quarantine(), adopt()] {
         assert_eq!(ask(&node, request, DEADLINE_MARGIN).await, Ok(Reply::Done));
     }
