@@ -16,7 +16,7 @@
 # history of the others is kept in target/torture/SEED-PRESET/. Needs redis-server and cc.
 #
 # The preset `service` runs imperfect applications on a healthy cluster, in rounds of about 20 s
-# with at most one event each. It checks that no lease is lost, free keys are granted, no waiter
+# with at most one event each. It checks that no confirmed lease is lost, free keys are granted, no waiter
 # starves, and nothing leaks. It keeps no history.
 #
 # The preset `shards` has automatic failover on, with deaths, freezes, returns and one-sided

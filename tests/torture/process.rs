@@ -219,13 +219,6 @@ impl StallDetector {
         Self { log, last: now() }
     }
 
-    async fn run(mut self) {
-        loop {
-            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-            self.beat();
-        }
-    }
-
     fn beat(&mut self) {
         let (from, at) = (self.last, now());
         self.last = at;
@@ -235,17 +228,12 @@ impl StallDetector {
     }
 }
 
-/// Records when the application's runtime or one of the router's stalls, and when the router moves to another view.
+/// Records when the application's runtime stalls, and when the router moves to another view. A stall
+/// that only ringlock's threads have is a fault, and excuses nothing.
 pub(crate) async fn beat(log: Arc<Log>, router: Router) {
     let mut stall_detector = StallDetector::new(Arc::clone(&log));
-    let (mut epoch, mut watched) = (0, Vec::new());
+    let mut epoch = 0;
     loop {
-        for runtime in ringlock::shared_runtimes() {
-            if !watched.contains(&runtime.id()) {
-                watched.push(runtime.id());
-                runtime.spawn(StallDetector::new(Arc::clone(&log)).run());
-            }
-        }
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         stall_detector.beat();
         let newest = router.view().id().epoch;

@@ -9,6 +9,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Error, Router};
 use ringlock_test_support::ms;
+use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 
@@ -103,9 +104,9 @@ impl Application {
     }
 
     async fn work(&self, key: &str, held: &Held, time: Duration) {
-        let granted = Instant::now();
-        sleep(time).await;
-        self.ledger.record_lease(key, granted, held.loss());
+        self.ledger
+            .hold(key, time, held.extend(), || held.loss())
+            .await;
     }
 
     async fn hold(&self, key: &str, random: &mut StdRng) -> Result<(), Error> {
@@ -119,24 +120,29 @@ impl Application {
     /// Blocks the worker thread: at the start of a closure, after an await in it, or after it.
     async fn block(&self, key: &str, random: &mut StdRng) -> Result<(), Error> {
         let chosen = random.random_range(0..4);
-        let block_at = |point| {
-            if point == chosen {
-                std::thread::sleep(LONG_WORK);
-            }
-        };
         let scope = self.router.with(key, async |lease| {
-            let granted = Instant::now();
+            // The worker waits for a thread, which can notice the death of a server.
+            let block_at = |point| {
+                if point == chosen {
+                    let work = self
+                        .ledger
+                        .hold(key, LONG_WORK, lease.extend(), || lease.loss());
+                    let runtime = || Builder::new_current_thread().enable_time().build().unwrap();
+                    std::thread::scope(|scope| _ = scope.spawn(|| runtime().block_on(work)));
+                }
+            };
             block_at(0);
             sleep(ms(5)).await;
             block_at(1);
             let _ = lease.extend().await;
             block_at(2);
-            self.ledger.record_lease(key, granted, lease.loss());
         });
         if let Err(ringlock::WithError::NotRun(error)) = scope.await {
             return Err(error);
         }
-        block_at(3);
+        if chosen == 3 {
+            std::thread::sleep(LONG_WORK);
+        }
         Ok(())
     }
 

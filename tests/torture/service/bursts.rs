@@ -148,7 +148,7 @@ impl Arrivals {
                 ledger
                     .occupy(&key, (usage, PERMITS), sleep(self.hold))
                     .await;
-                ledger.record_lease(&key, granted, held.loss());
+                ledger.record_lease(&key, held.loss());
             }
             Err(error) => ledger.report(Finding::Starved, format!("{error:#}")),
         }

@@ -1,18 +1,21 @@
 //! What the applications of a round have experienced, and the verdict on it.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ringlock::Loss;
+use ringlock::proto::lease_record::state::CONFIRMATION_DELAY;
+use ringlock::{Cause, Error, Loss};
+use tokio::sync::SetOnce;
+use tokio::time::{sleep, timeout};
 
-/// A quorum lease this young may not survive a server's death (X12). It allows for a few round
-/// trips on a busy machine.
-const CONFIRMATION_WINDOW: Duration = Duration::from_millis(50);
+/// How long a quorum lease may stay unconfirmed. X12 allows for three round trips and two delays: the
+/// attempt, an extend that creates the missing entry, and one that confirms it. It assumes that each of
+/// them takes at most the longest delay.
+const MAX_CONFIRMATION_TIME: Duration = CONFIRMATION_DELAY.saturating_mul(5);
 
-/// How many leases one death may cost inside that window. Only contended ones are at risk.
-const MAX_WINDOW_LOSSES: usize = 5;
+/// How many unconfirmed leases one death may cost. Only contended ones are at risk.
+const MAX_UNCONFIRMED_LOSSES: usize = 5;
 
 /// The most examples that are printed of each finding in a round.
 const MAX_EXAMPLES: usize = 3;
@@ -21,10 +24,10 @@ const MAX_EXAMPLES: usize = 3;
 pub(super) enum Finding {
     Overlap,
     LeaseLost,
-    /// Granted less than a second before a server died, but before the window.
-    YoungLeaseLost,
-    /// No violation, up to [`MAX_WINDOW_LOSSES`].
-    LostInWindow,
+    /// Still unconfirmed at a server's death, after [`MAX_CONFIRMATION_TIME`].
+    ConfirmedLate,
+    /// No violation, up to [`MAX_UNCONFIRMED_LOSSES`].
+    LostUnconfirmed,
     FreeKeyRefused,
     NoWinner,
     Starved,
@@ -38,8 +41,8 @@ pub(super) enum Finding {
 #[derive(Default)]
 pub(super) struct Ledger {
     totals: Mutex<Totals>,
-    /// The times just before and after a server was killed.
-    death: OnceLock<(Instant, Instant)>,
+    /// Set after a server has been killed, to the time just before.
+    death: SetOnce<Instant>,
     /// How many simultaneous try-locks have won each key.
     winners: Mutex<BTreeMap<String, usize>>,
     /// How much of each contended key is in use.
@@ -66,22 +69,45 @@ impl Ledger {
     pub(super) fn record_death(&self, kill: impl FnOnce()) {
         let before = Instant::now();
         kill();
-        self.death.set((before, Instant::now())).unwrap();
+        self.death.set(before).unwrap();
     }
 
-    /// Records a lease whose holder has finished.
-    pub(super) fn record_lease(&self, key: &str, granted: Instant, loss: Option<Loss>) {
-        self.totals.lock().leases += 1;
-        let Some(loss) = loss else { return };
-        // A grant reaches its caller a moment after the servers have made it.
-        let death = (self.death.get()).filter(|(_, after)| granted < *after + CONFIRMATION_WINDOW);
-        let age = death.map(|(before, _)| before.saturating_duration_since(granted));
-        let finding = match age {
-            Some(age) if age < CONFIRMATION_WINDOW => Finding::LostInWindow,
-            Some(age) if age < Duration::from_secs(1) => Finding::YoungLeaseLost,
-            _ => Finding::LeaseLost,
+    /// Works for `time` under a new lease, and records it. If a server dies meanwhile, `extend` shows
+    /// whether the lease had been confirmed.
+    pub(super) async fn hold(
+        &self,
+        key: &str,
+        time: Duration,
+        extend: impl Future<Output = Result<(), Error>>,
+        loss: impl FnOnce() -> Option<Loss>,
+    ) {
+        let granted = Instant::now();
+        let unconfirmed_for = async {
+            let death = timeout(time, self.death.wait()).await.ok()?;
+            // A grant reaches its caller a moment after the servers have made it.
+            let is_exposed = granted < *death + CONFIRMATION_DELAY;
+            (is_exposed && is_unconfirmed(extend.await))
+                .then(|| death.saturating_duration_since(granted))
         };
-        self.report(finding, format!("{key}: {loss}; age at the death: {age:?}"));
+        let ((), unconfirmed_for) = tokio::join!(sleep(time), unconfirmed_for);
+        let mut loss = loss();
+        if let Some(age) = unconfirmed_for {
+            let detail = format!("{key}: granted {age:.0?} before the death");
+            if age > MAX_CONFIRMATION_TIME {
+                self.report(Finding::ConfirmedLate, detail);
+            } else if loss.take().is_some() {
+                self.report(Finding::LostUnconfirmed, detail);
+            }
+        }
+        self.record_lease(key, loss);
+    }
+
+    /// Records a lease whose holder has finished, and which nothing was allowed to end.
+    pub(super) fn record_lease(&self, key: &str, loss: Option<Loss>) {
+        self.totals.lock().leases += 1;
+        if let Some(loss) = loss {
+            self.report(Finding::LeaseLost, format!("{key}: {loss}"));
+        }
     }
 
     pub(super) fn record_try(&self, key: &str, has_won: bool) {
@@ -111,14 +137,14 @@ impl Ledger {
 
     pub(super) fn add_to(&self, totals: &mut Totals) {
         let own = self.totals.lock();
-        let in_window = own
+        let unconfirmed = own
             .findings
-            .get(&Finding::LostInWindow)
+            .get(&Finding::LostUnconfirmed)
             .copied()
             .unwrap_or(0);
         assert!(
-            in_window <= MAX_WINDOW_LOSSES,
-            "{in_window} leases lost inside the window"
+            unconfirmed <= MAX_UNCONFIRMED_LOSSES,
+            "{unconfirmed} leases lost before their confirmation"
         );
         totals.leases += own.leases;
         totals.contests += own.contests;
@@ -128,11 +154,21 @@ impl Ledger {
     }
 }
 
+/// Returns true if an extend has failed because a live replica does not vouch for the lease (X12).
+fn is_unconfirmed(extended: Result<(), Error>) -> bool {
+    let Err(Error::NoQuorum { causes, .. }) = extended else {
+        return false;
+    };
+    causes.iter().any(|it| {
+        matches!(it.cause, Cause::Held(_) | Cause::Gone) || it.to_string().contains("cannot prove")
+    })
+}
+
 impl Totals {
     pub(super) fn assert_served(mut self) {
-        let in_window = self.findings.remove(&Finding::LostInWindow).unwrap_or(0);
+        let unconfirmed = self.findings.remove(&Finding::LostUnconfirmed).unwrap_or(0);
         println!(
-            "{} leases, {} contests of try-locks, {in_window} leases lost inside the window",
+            "{} leases, {} contests of try-locks, {unconfirmed} leases lost before their confirmation",
             self.leases, self.contests
         );
         assert!(self.leases > 0 && self.contests > 0, "nothing was checked");

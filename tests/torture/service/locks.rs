@@ -85,6 +85,15 @@ impl Held {
         }
     }
 
+    pub(crate) async fn extend(&self) -> Result<(), Error> {
+        match self {
+            Self::Key(guard) => guard.extend().await,
+            Self::Permit(permit) => permit.extend().await,
+            Self::Set(guards) => guards.extend().await,
+            Self::Term(term) => term.extend().await,
+        }
+    }
+
     pub(crate) fn loss(&self) -> Option<Loss> {
         match self {
             Self::Key(guard) => guard.loss(),

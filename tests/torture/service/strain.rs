@@ -1,12 +1,16 @@
-//! Applications that hold every kind of lock while their runtime runs nothing else in time.
+//! Applications that hold every kind of lock while their runtime, their log or their disk does not keep up.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use ringlock::{Init, Router, RouterBuilder};
-use ringlock_test_support::{RedisServer, ms};
+use ringlock::{Init, NodeConfig, Password, Router, RouterBuilder};
+use ringlock_test_support::log::log_to;
+use ringlock_test_support::{RedisServer, StalledFile, ms};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tracing::Level;
 
 use crate::service::application::{LONG_WORK, MODES, TTL, available_key};
 use crate::service::ledger::{Finding, Ledger};
@@ -15,12 +19,21 @@ use crate::service::locks::Kind;
 /// Spans the round's event, and more than a TTL after it.
 const STRAIN_TIME: Duration = LONG_WORK.saturating_mul(2);
 
-#[derive(Clone, Copy, Debug)]
+const SLOW_LINE_TIME: Duration = Duration::from_millis(50);
+
+/// Writing these takes longer than a TTL.
+const SLOW_LINES: usize = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Strain {
     BlockedWorkers,
     /// Thousands of short tasks.
     Backlog,
     FullBlockingPool,
+    /// A burst of warnings for a log that takes 50 ms a line.
+    SlowLog,
+    /// The volume with the password does not answer.
+    StalledFile,
 }
 
 pub(super) struct StrainedApplication {
@@ -32,9 +45,15 @@ pub(super) struct StrainedApplication {
 }
 
 impl Strain {
-    pub(super) const ALL: [Self; 3] = [Self::BlockedWorkers, Self::Backlog, Self::FullBlockingPool];
+    pub(super) const ALL: [Self; 5] = [
+        Self::BlockedWorkers,
+        Self::Backlog,
+        Self::FullBlockingPool,
+        Self::SlowLog,
+        Self::StalledFile,
+    ];
 
-    fn start(self, workers: usize) -> JoinSet<()> {
+    fn start(self, workers: usize, router: &Router, password: &Path) -> JoinSet<()> {
         let block = |time| async move { std::thread::sleep(time) };
         let mut tasks = JoinSet::new();
         match self {
@@ -42,6 +61,21 @@ impl Strain {
             Self::Backlog => tasks
                 .extend((0..workers * STRAIN_TIME.as_millis() as usize / 2).map(|_| block(ms(2)))),
             Self::FullBlockingPool => _ = tasks.spawn_blocking(|| std::thread::sleep(STRAIN_TIME)),
+            Self::SlowLog => {
+                let keys = (0..SLOW_LINES).map(|it| format!("brief/{it}"));
+                let brief = router.acquire_many(keys).keep_alive().max_hold(TTL / 3);
+                tasks.spawn(async move {
+                    let _lost = brief.await;
+                    sleep(STRAIN_TIME).await;
+                });
+            }
+            Self::StalledFile => {
+                let file = StalledFile::new(password);
+                tasks.spawn(async move {
+                    sleep(STRAIN_TIME).await;
+                    drop(file);
+                });
+            }
         }
         tasks
     }
@@ -60,13 +94,14 @@ impl StrainedApplication {
             .enable_all()
             .build()
             .unwrap();
-        // A second cluster has a host name, and closes its connections under the strain.
-        let (server, port) = RedisServer::start_on_tcp(&[]);
-        let named = Router::builder()
-            .node("a", format!("redis://localhost:{port}"))
-            .init(Init::Now)
-            .ttl(TTL);
-        let [router, named] = [cluster, named].map(|it| runtime.block_on(it.connect()).unwrap());
+        let (server, password, named) = second_cluster();
+        let connect = || [cluster, named].map(|it| runtime.block_on(it.connect()).unwrap());
+        let [router, named] = if self.strain == Strain::SlowLog {
+            let log = log_to(Level::WARN, |_| std::thread::sleep(SLOW_LINE_TIME));
+            tracing::dispatcher::with_default(&log, connect)
+        } else {
+            connect()
+        };
         let name = format!("{:?}/{}-workers", self.strain, self.workers);
         let mut wanted = vec![(&named, Kind::Exclusive, format!("named/{name}"))];
         for (mode, kind) in MODES
@@ -83,7 +118,7 @@ impl StrainedApplication {
         let mut leases = Vec::new();
         for (router, kind, key) in wanted {
             match runtime.block_on(kind.lock(router, &key, TTL)) {
-                Ok(held) => leases.push((key, Instant::now(), held)),
+                Ok(held) => leases.push((key, held)),
                 Err(error) => self
                     .ledger
                     .report(Finding::FreeKeyRefused, format!("{error:#}")),
@@ -91,17 +126,28 @@ impl StrainedApplication {
         }
         std::thread::spawn(move || {
             runtime.block_on(async {
-                let tasks = self.strain.start(workers);
+                let tasks = self.strain.start(workers, &named, &password);
                 redis::cmd("CLIENT")
                     .arg(&["KILL", "TYPE", "normal"])
                     .exec(&mut server.client())
                     .unwrap();
                 tasks.join_all().await;
-                for (key, granted, held) in leases {
-                    self.ledger.record_lease(&key, granted, held.loss());
+                for (key, held) in leases {
+                    self.ledger.record_lease(&key, held.loss());
                 }
                 router.shutdown().await;
             });
         })
     }
+}
+
+/// Starts a cluster that has a host name and a password file. It closes its connections under the strain.
+fn second_cluster() -> (RedisServer, PathBuf, RouterBuilder) {
+    let rights = ["--user", "locker", "on", ">pw", "~*", "+@all"];
+    let (server, port) = RedisServer::start_on_tcp(&rights);
+    let password = server.directory().join("password");
+    std::fs::write(&password, "pw").unwrap();
+    let node = NodeConfig::new("a", format!("redis://localhost:{port}")).username("locker");
+    let builder = Router::builder().node_config(node.password(Password::file(&password)));
+    (server, password, builder.init(Init::Now).ttl(TTL))
 }
