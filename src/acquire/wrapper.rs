@@ -47,7 +47,7 @@ pub(super) fn run<C: Call>(mut call: C) -> impl Future<Output = Result<C::Held, 
         // With retained leases or in-memory nodes, a call may never wait. Without this yield point,
         // a task that acquires in a loop would starve other tasks.
         coop::consume_budget().await;
-        call.settings().leases.executor.flush_at_exit();
+        call.settings().leases.flush_at_exit();
         let mut metrics = CallMetrics::begin(call.settings().leases.counters());
         if !call.settings().leases.readiness.is_connected() && call.first_key().is_some() {
             let connected = Box::pin(async {

@@ -12,7 +12,6 @@ use crate::lease::resume::return_to_caller;
 use crate::router::connector::Connector;
 use crate::router::{Router, RouterBuilder};
 use crate::runtime::executor::Executor;
-use crate::runtime::exit::Flush;
 use crate::runtime::helper;
 
 /// An async router and the executor of its calls.
@@ -86,7 +85,7 @@ fn run_boxed(executor: &Executor, work: BoxFuture<'static, ()>) -> Result<(), Er
         let _ = sender.send(());
     });
     let ended = receiver.recv();
-    return_to_caller(false);
+    return_to_caller();
     ended.map_err(|_| Error::Closed)
 }
 
@@ -98,11 +97,8 @@ impl Drop for BackgroundRuntime {
             router.drained().await
         });
         // Without a runtime, this is the last step before the exit.
-        if let Some(log) = helper::SHARED
-            .running()
-            .filter(|_| !helper::must_not_block())
-        {
-            log.is_flushed(0);
+        if self.router.check_origin().is_ok() && !helper::must_not_block() {
+            self.executor.application.exit_work.flush_log();
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::runtime::executor::Executor;
 use crate::runtime::exit::Flush;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::runtime::random::TokenBits;
+use crate::telemetry::handles;
 use crate::telemetry::stats::Counters;
 
 /// The parts that every lease of one router uses. It outlives the router's last
@@ -38,7 +39,7 @@ impl LeaseContext {
         Self {
             renewals: RenewalQueue::new(&scheduler),
             scheduler,
-            outstanding: OutstandingOperations::default(),
+            outstanding: OutstandingOperations::new(executor),
             lifecycle: Lifecycle::new(executor),
             counters: Arc::default(),
             token_bits: TokenBits::default(),
@@ -51,15 +52,9 @@ impl LeaseContext {
 }
 
 impl Flush for LeaseContext {
-    fn start_flush(&self) -> u64 {
-        self.outstanding.started()
-    }
-
-    fn is_flushed(&self, started: u64) -> bool {
-        self.outstanding.finished() >= started
-    }
-
-    fn has_guards(&self) -> bool {
-        self.counters.held.level() > 0
+    fn is_flushed(&self) -> bool {
+        let is_flushed = self.outstanding.is_empty();
+        handles::report_pending();
+        is_flushed
     }
 }

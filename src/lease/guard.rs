@@ -256,7 +256,7 @@ impl Guard {
     pub fn lost(&self) -> impl Future<Output = Loss> + Send + 'static {
         let lease = Arc::clone(&self.lease);
         let ended = Box::pin(async move { lease.ended().await });
-        SameProcess::new(&self.lifecycle().origin, ended, || Loss::Forked)
+        SameProcess::new(&self.lifecycle().origin, ended, || Loss::Forked).urgent()
     }
 
     /// Returns a stream of the new deadlines after future extends, whether manual or by
@@ -433,7 +433,7 @@ impl Guard {
         }
         self.attempts = 0;
         events::handed_over(&lease.key, self.fence);
-        return_to_caller(false);
+        return_to_caller();
         let (key, token) = (lease.key.clone(), lease.token.clone());
         Ok(HandedOver { key, token }.to_string())
     }
@@ -452,7 +452,7 @@ impl Guard {
         // Emit first, so that this event precedes the next holder's.
         events::released(&self.lease.key, self.fence);
         let is_last = self.lease.leave(now);
-        self.leases.executor.flush_at_exit();
+        self.leases.flush_at_exit();
         (loss, is_last)
     }
 
@@ -506,7 +506,7 @@ impl Drop for Guard {
         }
         if self.attempts > 0 {
             self.leave(clock::now());
-            return_to_caller(false);
+            return_to_caller();
         }
     }
 }

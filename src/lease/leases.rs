@@ -24,6 +24,7 @@ use crate::proto::time::Instant;
 use crate::runtime::executor::Executor;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::runtime::stripes::Striped;
+use crate::telemetry::handles;
 use crate::telemetry::stats::Counters;
 
 /// How often dropped permits and shared leases are freed while there are many.
@@ -99,7 +100,7 @@ impl Leases {
             .application
             .exit_work
             .add(Arc::downgrade(&context) as _);
-        leases.executor.flush_at_exit();
+        leases.flush_at_exit();
         leases.executor.spawn_then(timers, move || {
             context.lifecycle.end();
             context.scheduler.end();
@@ -108,6 +109,12 @@ impl Leases {
             }
         });
         leases
+    }
+
+    /// Makes the shutdown of the caller's runtime wait for its releases.
+    #[inline]
+    pub(crate) fn flush_at_exit(&self) {
+        (self.executor).flush_at_exit(|| self.counters().held.level() == 0);
     }
 
     /// Lets calls proceed. Keys that start with `reserved` are refused.
@@ -214,6 +221,7 @@ impl Drop for Leases {
         }
         self.queues.end_all_idle();
         self.context.scheduler.close();
+        handles::report_pending();
         if !self.readiness.is_connected() {
             // Ends a connect in the background.
             self.shut();

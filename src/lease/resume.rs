@@ -8,10 +8,13 @@
 //!
 //! A caller that is not one of several workers is typically `main` or a test. It may exit, or check
 //! its telemetry, right after the call. So it first lets the log and the metrics catch up.
+//!
+//! A task that has yielded on the same worker can still stall: tokio wakes it only when that worker is idle.
 
 use std::cell::Cell;
 use std::fmt;
 use std::future::poll_fn;
+use std::mem::take;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -36,56 +39,71 @@ pub(crate) fn resume<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::
 #[derive(Debug, Default)]
 pub(crate) struct Resume {
     has_waited: bool,
+    has_woken: bool,
+    /// The result must not wait for the log or the metrics.
+    is_urgent: bool,
 }
 
 impl Resume {
     /// For a function that nearly always waits, and keeps the result until it returns.
     pub(crate) fn on_return() -> Self {
-        Self { has_waited: true }
+        Self {
+            has_waited: true,
+            has_woken: false,
+            is_urgent: false,
+        }
     }
 
     #[inline]
     pub(crate) fn poll<T>(&mut self, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
-        let polled = {
-            let _restore = scopeguard::guard(IS_NESTED.replace(true), |it| IS_NESTED.set(it));
-            poll()
-        };
+        let was_nested = scopeguard::guard(IS_NESTED.replace(true), |it| IS_NESTED.set(it));
+        let (polled, is_outermost) = (poll(), !*was_nested);
+        drop(was_nested);
         if polled.is_ready() {
-            return_to_caller(std::mem::take(&mut self.has_waited));
+            self.return_to_caller();
         } else {
             self.has_waited = true;
+            self.has_woken |= is_outermost && wake::take_wake();
         }
         polled
+    }
+
+    /// Prepares the current thread for the application's code, which may block it.
+    #[inline]
+    fn return_to_caller(&mut self) {
+        let (has_waited, has_woken) = (take(&mut self.has_waited), take(&mut self.has_woken));
+        if IS_NESTED.get() || helper::must_not_block() {
+            return;
+        }
+        let has_woken = wake::take_wake() || has_woken;
+        if !(has_waited || has_woken || helper::has_backlog() || handles::has_pending()) {
+            return;
+        }
+        let runtime = tokio::task::try_id().and_then(|_| Handle::try_current().ok());
+        if let Some(runtime) = runtime.filter(|it| it.metrics().num_workers() > 1) {
+            // A second task pushes out the first, which always wakes an idle worker. That worker polls
+            // the sockets, on which the woken caller depends with `on_current_runtime`.
+            let tasks = if has_woken { 2 } else { has_waited.into() };
+            (0..tasks).for_each(|_| drop(runtime.spawn(async {})));
+        } else if !self.is_urgent {
+            helper::catch_up();
+            handles::report_pending();
+        }
     }
 }
 
 impl Drop for Resume {
     fn drop(&mut self) {
         if self.has_waited {
-            return_to_caller(true);
+            self.return_to_caller();
         }
     }
 }
 
-/// Prepares the current thread for the application's code, which may block it.
+/// Resumes the caller of a function that is not async.
 #[inline]
-pub(crate) fn return_to_caller(has_waited: bool) {
-    if IS_NESTED.get() || helper::must_not_block() {
-        return;
-    }
-    let may_be_full = wake::take_wake() || has_waited;
-    if !(may_be_full || helper::has_backlog() || handles::has_pending()) {
-        return;
-    }
-    let runtime = tokio::task::try_id().and_then(|_| Handle::try_current().ok());
-    match runtime.filter(|it| it.metrics().num_workers() > 1) {
-        Some(runtime) if may_be_full => drop(runtime.spawn(async {})),
-        Some(_) => {}
-        None => {
-            helper::catch_up();
-            handles::report_pending();
-        }
-    }
+pub(crate) fn return_to_caller() {
+    Resume::default().return_to_caller();
 }
 
 /// A public future that its caller can store. It runs only in the process that created it.
@@ -110,6 +128,12 @@ impl<F: Future> SameProcess<F> {
             resume: Resume::default(),
         }
     }
+
+    /// Delivers the result without waiting for the log or the metrics.
+    pub(crate) fn urgent(mut self) -> Self {
+        self.resume.is_urgent = true;
+        self
+    }
 }
 
 impl<F: Future + Unpin> Future for SameProcess<F> {
@@ -130,7 +154,7 @@ impl<F: Future + Unpin> Future for SameProcess<F> {
 impl<F: Future> Drop for SameProcess<F> {
     fn drop(&mut self) {
         if self.origin.is_forked_child() {
-            std::mem::forget((self.work.take(), std::mem::take(&mut self.resume)));
+            std::mem::forget((self.work.take(), take(&mut self.resume)));
         }
     }
 }

@@ -22,12 +22,7 @@ pub(crate) struct ApplicationContext {
     pub(crate) runtime: Option<Handle>,
     /// `None` selects the global subscriber, which may be installed later.
     subscriber: Option<Dispatch>,
-    #[cfg_attr(
-        not(feature = "redis"),
-        expect(dead_code, reason = "for password callbacks")
-    )]
-    pub(crate) signals: Arc<signals::Mask>,
-    /// Every task and job of a router has this handle, so a runtime's shutdown knows that work is left.
+    signals: Arc<signals::Mask>,
     pub(crate) exit_work: ExitWork,
 }
 
@@ -40,7 +35,7 @@ impl ApplicationContext {
                 (!it.is::<NoSubscriber>()).then(|| it.clone())
             }),
             signals: Arc::new(signals::Mask::current()),
-            exit_work: ExitWork::default(),
+            exit_work: ExitWork::new(Handle::try_current().ok().map(|it| it.id())),
         })
     }
 
@@ -63,6 +58,12 @@ impl ApplicationContext {
             Some(subscriber) => dispatcher::with_default(subscriber, callback),
             None => callback(),
         }
+    }
+
+    /// Runs a subscriber or a callback with the application's signal mask. The threads and programs
+    /// that it starts inherit the mask, and must not ignore TERM.
+    pub(crate) fn with_signals<T>(&self, code: impl FnOnce() -> T) -> T {
+        self.signals.apply_during(code)
     }
 }
 

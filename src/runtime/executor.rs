@@ -55,9 +55,6 @@ impl Executor {
     fn new(host: std::io::Result<Host>) -> Result<Self, Error> {
         let host = host.map_err(|error| Error::Thread(Arc::new(error)))?;
         let application = ApplicationContext::current();
-        if let Some(log) = helper::SHARED.running() {
-            application.exit_work.add(Arc::downgrade(&log) as _);
-        }
         Ok(Self { host, application })
     }
 
@@ -71,12 +68,14 @@ impl Executor {
     /// Makes the shutdown of the caller's runtime wait for the router's last requests. A runtime
     /// cannot wait for tasks that the application runs itself.
     #[inline]
-    pub(crate) fn flush_at_exit(&self) {
+    pub(crate) fn flush_at_exit(&self, is_last_guard: impl FnOnce() -> bool) {
         if matches!(self.host, Host::Pool(_) | Host::Thread(_))
             && !helper::must_not_block()
             && let Ok(runtime) = Handle::try_current()
         {
-            self.application.exit_work.flush_at_shutdown_of(&runtime);
+            self.application
+                .exit_work
+                .flush_at_shutdown_of(&runtime, is_last_guard);
         }
     }
 

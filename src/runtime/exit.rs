@@ -1,9 +1,13 @@
-//! Gives a router's last requests time to finish when the application's runtime shuts down.
+//! Gives a router's last requests time to finish when an application's runtime shuts down.
 //!
 //! That shutdown usually precedes the exit of the process, which does not wait for ringlock's
 //! threads. A guard that is dropped at the end of `main` could then leave its key locked.
+//!
+//! The runtime that has created the router waits for all of its work. Any other runtime may be one of
+//! many that come and go, so it waits only for the operations that it has started.
 
 use std::cell::RefCell;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -13,8 +17,11 @@ use tokio::sync::watch;
 
 use crate::runtime::fork::ProcessOrigin;
 
-/// How long servers that do not answer can delay the shutdown of a runtime.
+/// How long a shutdown waits for the servers, from its start or from the last guard that it drops.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How long a slow log can delay the exit.
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
@@ -23,38 +30,84 @@ thread_local! {
     static SHUTDOWN: RefCell<Option<Shutdown>> = const { RefCell::new(None) };
 }
 
-/// Work that would be lost, or leave something on a server, if the process exited before it was done.
+/// Work that would leave something on a server if the process exited before it was done.
 pub(crate) trait Flush: Send + Sync {
-    /// Starts what was put off until later, and returns a mark for the work so far. Other runtimes
-    /// may keep the router busy, so later work is not awaited.
-    fn start_flush(&self) -> u64 {
-        0
-    }
+    /// Starts what was put off until later. The router may stay in use.
+    fn start_flush(&self) {}
 
-    fn is_flushed(&self, mark: u64) -> bool;
+    fn is_flushed(&self) -> bool;
 
     /// Returns true if [`EXIT_TIMEOUT`] does not apply.
     fn has_own_timeout(&self) -> bool {
         false
     }
+}
 
-    /// Returns true if guards are left, which the runtime may yet drop.
-    fn has_guards(&self) -> bool {
-        false
+/// Counts unfinished work by its clones.
+pub(crate) type Token = Arc<()>;
+
+/// What one router must flush. Each of its tasks and helper jobs has a handle.
+#[derive(Clone, Debug)]
+pub(crate) struct ExitWork {
+    list: watch::Sender<Vec<Weak<dyn Flush>>>,
+    /// The events that wait for the log.
+    pub(super) events: Arc<Token>,
+    pub(crate) runtimes: Arc<Runtimes>,
+}
+
+/// The runtimes that have used a router.
+#[derive(Debug)]
+pub(crate) struct Runtimes {
+    creator: Option<Id>,
+    all: ArcSwap<Vec<Arc<Runtime>>>,
+}
+
+#[derive(Debug)]
+struct Runtime {
+    id: Id,
+    /// `None` for the router's creator.
+    operations: Option<Token>,
+    /// Whether a task there waits for the shutdown.
+    is_watched: AtomicBool,
+    is_ending: AtomicBool,
+}
+
+impl Runtimes {
+    fn with<T>(&self, id: Id, read: impl FnOnce(&Arc<Runtime>) -> T) -> T {
+        loop {
+            let all = self.all.load();
+            if let Some(known) = all.iter().find(|it| it.id == id) {
+                return read(known);
+            }
+            let new = Arc::new(Runtime {
+                id,
+                operations: (self.creator != Some(id)).then(Token::default),
+                is_watched: AtomicBool::new(false),
+                is_ending: AtomicBool::new(false),
+            });
+            let alive = all.iter().filter(|it| !it.is_ending.load(SeqCst));
+            let next = alive.cloned().chain([new]).collect();
+            self.all.compare_and_swap(&all, Arc::new(next));
+        }
+    }
+
+    /// Returns the token for an operation that the current runtime starts.
+    pub(crate) fn token(&self) -> Option<Token> {
+        let id = Handle::try_current().ok()?.id();
+        (self.creator != Some(id)).then(|| self.with(id, |it| it.operations.clone()))?
     }
 }
 
-type List = Vec<Weak<dyn Flush>>;
-
-/// What one router must flush.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ExitWork {
-    list: watch::Sender<List>,
-    /// The runtimes that have a [`FlushOnDrop`].
-    runtimes: Arc<ArcSwap<Vec<Id>>>,
-}
-
 impl ExitWork {
+    pub(super) fn new(creator: Option<Id>) -> Self {
+        let all = ArcSwap::default();
+        Self {
+            list: watch::Sender::default(),
+            events: Arc::default(),
+            runtimes: Arc::new(Runtimes { creator, all }),
+        }
+    }
+
     pub(crate) fn add(&self, work: Weak<dyn Flush>) {
         self.list.send_if_modified(|list| {
             list.retain(|it| it.strong_count() > 0);
@@ -63,90 +116,96 @@ impl ExitWork {
         });
     }
 
-    /// Makes sure that `runtime` has an idle task whose cancellation waits for the work. The task
-    /// ends with the last handle. A runtime that is shutting down cancels it at once.
-    pub(super) fn flush_at_shutdown_of(&self, runtime: &Handle) {
-        if self.runtimes.load().contains(&runtime.id()) {
-            return;
-        }
-        self.runtimes.rcu(|it| [&it[..], &[runtime.id()]].concat());
-        let mut flush = FlushOnDrop {
-            list: self.list.subscribe(),
-            runtimes: Arc::clone(&self.runtimes),
-            runtime: runtime.id(),
-            origin: ProcessOrigin::current(),
-        };
-        runtime.spawn(async move { while flush.list.changed().await.is_ok() {} });
-    }
-}
-
-struct FlushOnDrop {
-    list: watch::Receiver<List>,
-    runtimes: Arc<ArcSwap<Vec<Id>>>,
-    runtime: Id,
-    origin: ProcessOrigin,
-}
-
-impl Drop for FlushOnDrop {
-    fn drop(&mut self) {
-        if self.origin.is_forked_child() || self.list.has_changed().is_err() {
-            return;
-        }
-        let is_other = |id: &Id| *id != self.runtime;
-        (self.runtimes).rcu(|it| it.iter().copied().filter(is_other).collect::<Vec<_>>());
-        let _ = SHUTDOWN.try_with(|shutdown| {
-            let mut shutdown = shutdown.borrow_mut();
-            shutdown.take_if(|it| it.runtime != self.runtime);
-            let shutdown = shutdown.get_or_insert_with(|| Shutdown {
-                runtime: self.runtime,
-                deadline: Instant::now() + EXIT_TIMEOUT,
-                routers: Vec::new(),
-                origin: ProcessOrigin::current(),
-            });
-            // The runtime drops its other tasks in any order, and each of their guards leads here
-            // again. Only the last one waits, so that their releases share round trips.
-            let work = self.list.borrow().clone();
-            if !shutdown
-                .routers
-                .iter()
-                .any(|it| it.same_channel(&self.list))
-            {
-                shutdown.routers.push(self.list.clone());
-            } else if work
-                .iter()
-                .filter_map(Weak::upgrade)
-                .any(|it| it.has_guards())
-            {
-                return;
-            }
-            shutdown.wait_for(&work);
+    /// Makes sure that `handle` has an idle task whose cancellation waits for the work. The task ends
+    /// with the last clone of this value.
+    ///
+    /// The shutdown drops the other tasks in any order, so their guards may come here after that wait.
+    /// Only the last guard waits again, so that their releases share round trips.
+    pub(super) fn flush_at_shutdown_of(&self, handle: &Handle, is_last: impl FnOnce() -> bool) {
+        let flush = self.runtimes.with(handle.id(), |it| {
+            let is_new = !it.is_watched.load(SeqCst) && !it.is_watched.swap(true, SeqCst);
+            (is_new || it.is_ending.load(SeqCst)).then(|| Awaited {
+                list: self.list.subscribe(),
+                events: Arc::clone(&self.events),
+                runtime: Arc::clone(it),
+            })
         });
+        let Some(work) = flush else { return };
+        if work.runtime.is_ending.load(SeqCst) {
+            return Shutdown::with(work, |shutdown, work| {
+                shutdown.deadline = Instant::now() + EXIT_TIMEOUT;
+                is_last().then(|| shutdown.wait_for(work));
+            });
+        }
+        let origin = ProcessOrigin::current();
+        let mut work = scopeguard::guard(work, move |work| {
+            if !origin.is_forked_child() && work.list.has_changed().is_ok() {
+                work.runtime.is_ending.store(true, SeqCst);
+                Shutdown::with(work, |shutdown, work| shutdown.wait_for(work));
+            }
+        });
+        handle.spawn(async move { while work.list.changed().await.is_ok() {} });
+    }
+
+    /// Waits until the router's events are in the log.
+    pub(crate) fn flush_log(&self) {
+        let deadline = Instant::now() + LOG_TIMEOUT;
+        wait_while(|| Token::strong_count(&self.events) > 1 && Instant::now() < deadline);
     }
 }
 
-/// The routers of one runtime, which share a deadline.
+/// The work of one router that one runtime waits for.
+#[derive(Clone)]
+struct Awaited {
+    list: watch::Receiver<Vec<Weak<dyn Flush>>>,
+    events: Arc<Token>,
+    runtime: Arc<Runtime>,
+}
+
+/// The routers of one runtime, which share their deadlines.
 struct Shutdown {
-    runtime: Id,
     deadline: Instant,
-    routers: Vec<watch::Receiver<List>>,
+    log_deadline: Instant,
+    routers: Vec<Awaited>,
     origin: ProcessOrigin,
 }
 
 impl Shutdown {
-    fn wait_for(&self, work: &List) {
-        // The second round is for what the first has caused, such as the release of a late grant.
-        for _ in 0..2 {
-            let start = |it: &Weak<dyn Flush>| it.upgrade().map_or(0, |it| it.start_flush());
-            let marks: Vec<_> = work.iter().map(start).collect();
-            for (work, mark) in work.iter().zip(marks) {
-                while work.upgrade().is_some_and(|it| {
-                    !it.is_flushed(mark) && (it.has_own_timeout() || Instant::now() < self.deadline)
-                }) {
-                    #[expect(clippy::disallowed_methods, reason = "delays only the exit")]
-                    std::thread::sleep(POLL_INTERVAL);
-                }
+    /// Adds `work` to this thread's record of its runtime's shutdown, and calls `update` with both.
+    fn with(work: Awaited, update: impl FnOnce(&mut Self, &Awaited)) {
+        let _ = SHUTDOWN.try_with(|shutdown| {
+            let mut shutdown = shutdown.borrow_mut();
+            shutdown.take_if(|it| it.routers[0].runtime.id != work.runtime.id);
+            let shutdown = shutdown.get_or_insert_with(|| Self {
+                deadline: Instant::now() + EXIT_TIMEOUT,
+                log_deadline: Instant::now() + LOG_TIMEOUT,
+                routers: Vec::new(),
+                origin: ProcessOrigin::current(),
+            });
+            let routers = &mut shutdown.routers;
+            if !routers
+                .iter()
+                .any(|it| Arc::ptr_eq(&it.runtime, &work.runtime))
+            {
+                routers.push(work.clone());
             }
+            update(shutdown, &work);
+        });
+    }
+
+    fn wait_for(&self, work: &Awaited) {
+        let is_early = || Instant::now() < self.deadline;
+        if let Some(own) = &work.runtime.operations {
+            return wait_while(|| Token::strong_count(own) > 1 && is_early());
         }
+        let list = work.list.borrow().clone();
+        (list.iter().filter_map(Weak::upgrade)).for_each(|it| it.start_flush());
+        for work in list {
+            let is_due =
+                |it: Arc<dyn Flush>| !it.is_flushed() && (it.has_own_timeout() || is_early());
+            wait_while(|| work.upgrade().is_some_and(is_due));
+        }
+        wait_while(|| Token::strong_count(&work.events) > 1 && Instant::now() < self.log_deadline);
     }
 }
 
@@ -154,8 +213,14 @@ impl Drop for Shutdown {
     /// Waits again when the thread ends. A guard outside of the runtime's tasks hides which one was last.
     fn drop(&mut self) {
         if !self.origin.is_forked_child() {
-            let work = self.routers.iter().flat_map(|it| it.borrow().clone());
-            self.wait_for(&work.collect());
+            self.routers.iter().for_each(|it| self.wait_for(it));
         }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "delays only the exit")]
+fn wait_while(is_due: impl Fn() -> bool) {
+    while is_due() {
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

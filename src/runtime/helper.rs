@@ -8,20 +8,16 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
 use crate::runtime::application::ApplicationContext;
-use crate::runtime::exit::Flush;
 use crate::runtime::fork::PerProcess;
 use crate::runtime::signals;
 
 /// A helper that needs longer than this for its backlog does not keep up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// How long a slow log can delay the exit.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most jobs that a helper keeps; it drops later ones. A router can lose this many leases at once.
 const MAX_BACKLOG: u64 = 1_000_000;
@@ -30,7 +26,7 @@ const MAX_BACKLOG: u64 = 1_000_000;
 /// the first of ringlock's threads, and ends with the last.
 pub(crate) static SHARED: Slot = Slot::new();
 
-/// The unfinished jobs of the shared helper. Every call checks this, so it is outside of the mutexes.
+/// The events that wait for the log. Every call checks this, so it is outside of the mutexes.
 static BACKLOG: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
@@ -77,8 +73,6 @@ struct Progress {
     finished: u64,
     /// Set when a wait has timed out, until the backlog is gone.
     is_behind: bool,
-    /// When an exit stops waiting for this backlog.
-    exit_at: Option<Instant>,
 }
 
 impl Helper {
@@ -107,26 +101,9 @@ impl Helper {
             let _ = catch_unwind(AssertUnwindSafe(|| application.call(job)));
             let mut progress = helper.progress.lock();
             progress.finished += 1;
-            if progress.finished == progress.posted {
-                (progress.is_behind, progress.exit_at) = (false, None);
-            }
+            progress.is_behind &= progress.finished < progress.posted;
             helper.has_advanced.notify_all();
         }));
-    }
-}
-
-impl Flush for Helper {
-    /// Waits for the jobs that have been posted, unless one of them blocks.
-    fn is_flushed(&self, _: u64) -> bool {
-        let mut progress = self.progress.lock();
-        let (target, limit) = (progress.posted, Instant::now() + EXIT_TIMEOUT);
-        while progress.finished < target && Instant::now() < *progress.exit_at.get_or_insert(limit)
-        {
-            if (self.has_advanced.wait_for(&mut progress, CATCH_UP_TIMEOUT)).timed_out() {
-                progress.exit_at = (progress.finished < target).then(Instant::now);
-            }
-        }
-        true
     }
 }
 
@@ -146,15 +123,18 @@ impl Slot {
     }
 }
 
-/// Queues `job` for the shared helper. Runs it here if there is none, as with `on_current_runtime`.
-pub(crate) fn post(job: impl FnOnce() + Send + 'static) {
+/// Queues `write`, which adds to the log. Runs it here if there is no helper, as with `on_current_runtime`.
+pub(crate) fn post_event(write: impl FnOnce() + Send + 'static) {
     let Some(helper) = SHARED.running() else {
-        return job();
+        return write();
     };
+    let application = ApplicationContext::current();
     BACKLOG.fetch_add(1, Ordering::Relaxed);
-    let counted = scopeguard::guard((), |()| _ = BACKLOG.fetch_sub(1, Ordering::Release));
+    let counted = scopeguard::guard(Arc::clone(&*application.exit_work.events), |_| {
+        BACKLOG.fetch_sub(1, Ordering::Release);
+    });
     helper.post(move || {
-        job();
+        application.with_signals(write);
         drop(counted);
     });
 }

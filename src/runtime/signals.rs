@@ -5,7 +5,7 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal::*};
 
 /// The signals that a thread blocks. Windows has none.
 #[derive(Debug)]
-pub(crate) struct Mask(#[cfg(unix)] SigSet);
+pub(super) struct Mask(#[cfg(unix)] SigSet);
 
 impl Mask {
     pub(super) fn current() -> Self {
@@ -29,7 +29,7 @@ impl Mask {
         )
     }
 
-    pub(crate) fn apply_during<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(super) fn apply_during<T>(&self, work: impl FnOnce() -> T) -> T {
         #[cfg(unix)]
         let _restore = (self.0.thread_swap_mask(SigmaskHow::SIG_SETMASK))
             .map(|before| scopeguard::guard(before, |it| _ = it.thread_set_mask()));

@@ -107,7 +107,7 @@ impl Site {
         let may_be_local = LevelFilter::current() != LevelFilter::OFF && has_no_subscriber();
         match may_be_local.then(ApplicationThread::of_current_task) {
             Some(Some(thread)) => thread.post(Box::new(job)),
-            _ => helper::post(job),
+            _ => helper::post_event(job),
         }
     }
 }

@@ -11,7 +11,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -27,8 +27,12 @@ pub(crate) const METRICS_ENABLED: bool = true;
 /// How long the helper collects updates before it reports them.
 const REPORT_DELAY: Duration = Duration::from_millis(20);
 
-/// How long a caller waits for another thread's report.
-const REPORT_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a caller waits for another thread's report, and how long its own may take. What is left
+/// for a slow recorder stays with the helper.
+const CALLER_TIMEOUT: Duration = Duration::from_millis(4);
+
+/// The most that one update counts toward that time, because the thread may have been preempted.
+const MAX_UPDATE_TIME: Duration = Duration::from_millis(1);
 
 /// The most samples that a histogram keeps while its recorder blocks. Counters and gauges lose nothing.
 const MAX_PENDING_SAMPLES: usize = 1 << 18;
@@ -220,7 +224,7 @@ impl Series {
             helper.post(move || {
                 std::thread::sleep(REPORT_DELAY);
                 backlog.is_report_due.store(false, Ordering::Release);
-                backlog.report(&mut backlog.buffers.lock());
+                backlog.report(&mut backlog.buffers.lock(), || true);
             });
         }
     }
@@ -236,29 +240,38 @@ struct Backlog {
     buffers: Mutex<Buffers>,
 }
 
-/// Empty between two reports, and kept for their allocations.
+/// The series and updates that a report has taken.
 #[derive(Default)]
 struct Buffers {
     series: Vec<Arc<Series>>,
+    /// The rest of the last series' updates, newest first.
     updates: Vec<Update>,
 }
 
 impl Backlog {
-    fn report(&self, buffers: &mut Buffers) {
-        buffers.series.append(&mut self.series.lock());
-        while let Some(series) = buffers.series.pop() {
+    /// Reports the pending updates for as long as `may_go_on` returns true after each.
+    fn report(&self, buffers: &mut Buffers, mut may_go_on: impl FnMut() -> bool) {
+        let Buffers { series, updates } = buffers;
+        series.splice(..0, self.series.lock().drain(..));
+        while let Some(last) = series.last() {
             // A series returns to the backlog when it has been registered.
-            let Some(recorders) = series.recorders() else {
-                continue;
-            };
-            let mut pending = series.pending.lock();
-            buffers.updates.append(&mut pending);
-            pending.shrink_to(KEPT_CAPACITY);
-            drop(pending);
-            let _entered = series.runtime.as_ref().map(Handle::enter);
-            buffers.updates.drain(..).for_each(|it| recorders.apply(it));
+            if let Some(recorders) = last.recorders() {
+                if updates.is_empty() {
+                    let mut pending = last.pending.lock();
+                    updates.extend(pending.drain(..).rev());
+                    pending.shrink_to(KEPT_CAPACITY);
+                }
+                let _entered = last.runtime.as_ref().map(Handle::enter);
+                while let Some(update) = updates.pop() {
+                    recorders.apply(update);
+                    if !may_go_on() {
+                        return;
+                    }
+                }
+            }
+            series.pop();
         }
-        buffers.updates.shrink_to(KEPT_CAPACITY);
+        updates.shrink_to(KEPT_CAPACITY);
         let series = self.series.lock();
         HAS_PENDING.store(!series.is_empty(), Ordering::Release);
     }
@@ -269,15 +282,21 @@ pub(crate) fn has_pending() -> bool {
     HAS_PENDING.load(Ordering::Acquire)
 }
 
-/// Reports the pending updates on this thread.
+/// Reports the pending updates on this thread, if it may block and the recorders are fast.
 pub(crate) fn report_pending() {
     // A thread that is ending can no longer enter a runtime.
     let is_ending = || Handle::try_current().is_err_and(|it| it.is_thread_local_destroyed());
-    if has_pending() && !is_ending() {
-        let backlog = BACKLOG.get();
-        if let Some(mut buffers) = backlog.buffers.try_lock_for(REPORT_TIMEOUT) {
-            backlog.report(&mut buffers);
-        }
+    if !has_pending() || helper::must_not_block() || is_ending() {
+        return;
+    }
+    let backlog = BACKLOG.get();
+    if let Some(mut buffers) = backlog.buffers.try_lock_for(CALLER_TIMEOUT) {
+        let (mut spent, mut before) = (Duration::ZERO, Instant::now());
+        backlog.report(&mut buffers, || {
+            let now = Instant::now();
+            spent += (now - std::mem::replace(&mut before, now)).min(MAX_UPDATE_TIME);
+            spent < CALLER_TIMEOUT
+        });
     }
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn print_without_subscriber(notice: &impl fmt::Display) {
         #[expect(clippy::disallowed_methods, reason = "on a caller or a helper")]
         let write = move || drop(io::stderr().write_all(line.as_bytes()));
         if helper::must_not_block() {
-            helper::post(write);
+            helper::post_event(write);
         } else {
             helper::catch_up();
             write();

@@ -34,7 +34,7 @@ impl CallSpan {
     /// Consumes this handle, because dropping the last one closes the span.
     fn update(self, update: impl FnOnce(&OnceLock<Span>) + Send + 'static) {
         match self.0 {
-            Some(span) if helper::must_not_block() => helper::post(move || update(&span)),
+            Some(span) if helper::must_not_block() => helper::post_event(move || update(&span)),
             Some(span) => update(&span),
             None => {}
         }

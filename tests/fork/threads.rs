@@ -1,10 +1,10 @@
 //! The application does not notice ringlock's threads, and cannot stall them. These scenes change the
 //! log, the signals or the limits of their whole process.
 
-use std::process::Command;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{SigSet, Signal, kill, raise};
 use parking_lot::Mutex;
@@ -30,7 +30,8 @@ pub(crate) const SCENES: &[(&str, Scene)] = scenes![
     a_log_that_keeps_up_is_complete_and_in_order_at_the_exit,
     a_subscriber_can_spawn_tasks,
     ringlocks_threads_take_no_signal,
-    a_password_callback_has_the_applications_signal_mask,
+    subscribers_and_callbacks_have_the_applications_signal_mask,
+    a_slow_log_delays_no_later_runtime,
     a_router_reconnects_when_no_thread_can_start,
     a_forked_worker_gets_its_signal_with_either_remedy,
 ];
@@ -225,22 +226,54 @@ fn ringlocks_threads_take_no_signal(stage: &Stage) {
     assert_eq!(term.wait(), Ok(Signal::SIGTERM));
 }
 
-/// A program that the callback starts inherits the mask.
-fn a_password_callback_has_the_applications_signal_mask(_: &Stage) {
+/// The threads and programs that they start inherit the mask.
+fn subscribers_and_callbacks_have_the_applications_signal_mask(_: &Stage) {
     let server = RedisServer::start_with(&["--user", "locker", "on", ">pw", "~*", "+@all"]);
-    SigSet::from(Signal::SIGHUP).thread_block().unwrap();
+    let own = SigSet::from(Signal::SIGHUP);
+    own.thread_block().unwrap();
     let (sender, masks) = mpsc::channel();
+    let report = move |caller| _ = sender.send((caller, SigSet::thread_get_mask().unwrap()));
+    let [log, password, progress] = [(); 3].map(|()| report.clone());
+    set_global_default(log_to(Level::INFO, move |_| log("log"))).unwrap();
     let password = Password::from_fn(move || {
-        let grep = Command::new("grep")
-            .args(["SigBlk", "/proc/self/status"])
-            .output()?;
-        let _ = sender.send(String::from_utf8(grep.stdout)?);
+        password("password");
         Ok("pw".into())
     });
     let node = NodeConfig::new("a", server.admin_url()).username("locker");
+    // A flushed server has to wait, which is reported as progress.
+    server.flush();
     let builder = Router::builder().node_config(node.password(password));
-    drop(blocking::Router::build(builder.init(Init::Now)).unwrap());
-    assert_eq!(masks.recv().unwrap(), "SigBlk:\t0000000000000001\n");
+    let _router = blocking::Router::build_lazy(builder.on_progress(move |_| progress("progress")));
+    let mut callers = BTreeSet::new();
+    while callers.len() < 3 {
+        let (caller, mask) = masks.recv_timeout(TEST_TIMEOUT).unwrap();
+        assert!(mask.iter().eq(own.iter()), "{caller}: {mask:?}");
+        callers.insert(caller);
+    }
+}
+
+/// Synchronous code may start a runtime for each call.
+fn a_slow_log_delays_no_later_runtime(stage: &Stage) {
+    let (resume, resumed) = mpsc::channel::<()>();
+    let resumed = Mutex::new(resumed);
+    let log = log_to(Level::WARN, move |_| {
+        LINES.fetch_add(1, SeqCst);
+        let _ = resumed.lock().recv();
+    });
+    set_global_default(log).unwrap();
+    let first = runtime();
+    let router = first.block_on(connect(stage));
+    let _doomed = first.block_on(doomed(stage, &router, 1));
+    wait_until(TEST_TIMEOUT, "the log blocks", || LINES.load(SeqCst) > 0);
+    let started = Instant::now();
+    for _ in 0..20 {
+        runtime()
+            .block_on(router.with("free", async |_| ()))
+            .unwrap();
+    }
+    // A wait for the log would take 2 s each time.
+    assert!(started.elapsed() < 2 * TEST_TIMEOUT);
+    drop(resume);
 }
 
 /// The host has a name, and the password changes meanwhile.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::error::{Causes, Error, NodeCause, whole_millis};
+use crate::runtime::application::ApplicationContext;
 use crate::runtime::helper::Helper;
 use crate::telemetry::events::{self, Plain};
 use crate::telemetry::notice;
@@ -109,7 +110,8 @@ impl Listener {
         self.helper = Some(Arc::clone(&helper));
         self.callback = Some(Arc::new(move |progress| {
             let (hear, progress) = (Arc::clone(&hear), progress.clone());
-            Arc::clone(&helper).post(move || hear(&progress));
+            let application = ApplicationContext::current();
+            Arc::clone(&helper).post(move || application.with_signals(|| hear(&progress)));
         }));
         Ok(())
     }

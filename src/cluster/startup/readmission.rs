@@ -38,7 +38,7 @@ impl DueSteps {
 }
 
 impl Flush for DueSteps {
-    fn is_flushed(&self, _: u64) -> bool {
+    fn is_flushed(&self) -> bool {
         // The task drops this value when it is done.
         false
     }

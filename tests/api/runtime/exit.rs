@@ -50,3 +50,55 @@ fn a_guard_that_another_runtime_has_acquired_is_awaited_too() {
         assert_eq!(exists.query(&mut server.client()), Ok(false));
     }
 }
+
+/// Returns a router whose second server is frozen with a release pending, and keys of the first.
+fn with_frozen_shard(
+    runtime: &Runtime,
+    urls: [String; 2],
+    frozen: &RedisServer,
+) -> (Router, Vec<String>) {
+    let [a, b] = urls;
+    let builder = Router::builder().node("a", a).node("b", b).init(Init::Now);
+    let router = runtime.block_on(builder.connect()).unwrap();
+    let keys = (0..10 * GUARDS).map(|it| format!("job/{it}"));
+    let (mut healthy, others): (Vec<_>, Vec<_>) =
+        keys.partition(|key| &*router.route(key).unwrap().owner == "a");
+    let guard = runtime.block_on(router.acquire(&others[0]).into_future());
+    frozen.freeze();
+    drop(guard.unwrap());
+    healthy.truncate(GUARDS);
+    (router, healthy)
+}
+
+#[test]
+fn a_frozen_server_keeps_no_key_of_another_locked_at_the_exit() {
+    for runtime in runtimes() {
+        let (server, frozen) = (RedisServer::start(), RedisServer::start());
+        let proxy = Proxy::in_mode(server.socket(), Mode::Slow(ms(5)));
+        let (router, keys) = with_frozen_shard(&runtime, [proxy.url(), frozen.url()], &frozen);
+        for key in keys {
+            let guard = runtime.block_on(router.acquire(key).into_future()).unwrap();
+            runtime.spawn(async { (guard, std::future::pending::<()>().await) });
+        }
+        drop(runtime);
+        let locked = redis::cmd("KEYS").arg("*job/*").query(&mut server.client());
+        assert_eq!(locked, Ok(Vec::<String>::new()));
+    }
+}
+
+/// Synchronous code may start a runtime for each call.
+#[test]
+fn a_later_runtime_does_not_wait_for_the_releases_of_others() {
+    let (server, frozen) = (RedisServer::start(), RedisServer::start());
+    let [first, _] = runtimes();
+    let (router, keys) = with_frozen_shard(&first, [server.url(), frozen.url()], &frozen);
+    let shutdown = |key| {
+        let [runtime, _] = runtimes();
+        runtime.block_on(router.with(key, async |_| ())).unwrap();
+        let started = std::time::Instant::now();
+        drop(runtime);
+        started.elapsed()
+    };
+    // A wait for the frozen server would take 250 ms every time.
+    assert!(keys.into_iter().take(10).map(shutdown).min().unwrap() < ms(250));
+}

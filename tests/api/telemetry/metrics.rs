@@ -477,3 +477,22 @@ async fn a_recorder_is_called_in_the_applications_runtime_and_never_by_a_thread_
         "{places:?}"
     );
 }
+
+/// As in a job that pushes its metrics at the end of `main`.
+#[test]
+fn the_metrics_are_final_after_the_shutdown_of_the_runtime() {
+    let (server, recorder) = (RedisServer::start(), recorder!(metrics_exporter_prometheus));
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(2).enable_all().build().unwrap();
+    let builder = Router::builder().node("a", server.url()).init(Init::Now);
+    let router = metrics::with_local_recorder(&recorder, || runtime.block_on(builder.connect()));
+    let router = router.unwrap();
+    let job = runtime.spawn(router.acquire(KEY).with(async |_| ()));
+    runtime.block_on(job).unwrap().unwrap();
+    drop(runtime);
+    let series = series(&recorder.handle().render());
+    assert_eq!(
+        series["ringlock_node_round_trip_seconds_count{node=\"a\"}"],
+        2.0
+    );
+}

@@ -77,16 +77,15 @@ impl Address {
         if let Some(text) = password.fixed() {
             return Ok(password.logins(text, user));
         }
-        let (own, signals) = (password.clone(), ApplicationContext::current().signals);
+        let (own, application) = (password.clone(), ApplicationContext::current());
         #[expect(clippy::disallowed_methods, reason = "runs on a helper")]
         let read = move || {
-            // A program that the callback starts inherits its signal mask, and must not ignore TERM.
-            let text = if own.is_callback() {
-                signals.apply_during(|| own.get())
+            let get = || own.get().map_err(io::Error::other);
+            if own.is_callback() {
+                application.with_signals(get)
             } else {
-                own.get()
-            };
-            text.map_err(io::Error::other)
+                get()
+            }
         };
         let text = self
             .source_of(password)

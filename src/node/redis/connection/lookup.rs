@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -11,6 +12,10 @@ use crate::runtime::fork::PerProcess;
 
 /// The most lookups of one host that run at a time.
 const MAX_RUNNING: usize = 64;
+
+/// An answer is reused for as long as its lookup took, up to this limit. So a late answer serves the
+/// next attempt, while a healthy resolver is asked for every connection (C16).
+const MAX_ANSWER_TTL: Duration = Duration::from_secs(5);
 
 /// The most hosts whose last answers are kept: one for each node of the largest cluster.
 const MAX_HOSTS: usize = 4_096;
@@ -43,5 +48,6 @@ fn host(name: &str) -> Host {
         hosts.retain(|_, host| !host.is_unused());
     }
     let host = hosts.entry(name.into());
-    host.or_insert_with(|| Host::new(MAX_RUNNING)).clone()
+    host.or_insert_with(|| Host::new(MAX_RUNNING).reusing_answers(MAX_ANSWER_TTL))
+        .clone()
 }

@@ -18,10 +18,6 @@ use crate::runtime::helper::{self, Helper};
 /// How long a read may be silent before another one is due.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
-/// An answer is reused for as long as its read took, up to this limit. So a late answer serves the
-/// next attempt, while a healthy source is asked for every connection (C16).
-const MAX_ANSWER_TTL: Duration = Duration::from_secs(5);
-
 /// A second read of a file would wait for the same volume.
 pub(super) const MAX_FILE_READS: usize = 1;
 
@@ -39,6 +35,7 @@ pub(super) struct Reread<T>(Arc<watch::Sender<Reads<T>>>);
 struct Reads<T> {
     running: usize,
     max_running: usize,
+    max_answer_ttl: Duration,
     /// The number of the latest read. The first has number 1.
     latest: u64,
     /// When another read is due. In the past once the latest has ended.
@@ -60,11 +57,18 @@ impl<T: Clone + Send + Sync + 'static> Reread<T> {
         Self(Arc::new(watch::Sender::new(Reads {
             running: 0,
             max_running,
+            max_answer_ttl: Duration::ZERO,
             latest: 0,
             next_at: Instant::default(),
             answer: None,
             failure: None,
         })))
+    }
+
+    /// Reuses each answer for as long as its read took, up to `limit`.
+    pub(super) fn reusing_answers(self, limit: Duration) -> Self {
+        self.0.send_modify(|reads| reads.max_answer_ttl = limit);
+        self
     }
 
     /// Sets the answer that counts as the last one until a read has succeeded.
@@ -135,9 +139,10 @@ impl<T: Clone + Send + Sync + 'static> Reread<T> {
             let result = result.unwrap_or_else(|_| Err(io::Error::other("the read panicked")));
             (source.0).send_modify(|reads| reads.finish(number, started_at, result));
         };
-        match thread {
-            Some(own) => own.post(job),
-            None => helper::post(job),
+        match thread.or_else(|| helper::SHARED.running()) {
+            Some(helper) => helper.post(job),
+            // No thread of ringlock's is running, or the process has room for only one.
+            None => job(),
         }
         (number, false)
     }
@@ -174,7 +179,7 @@ impl<T: Clone> Reads<T> {
             self.next_at = Instant::default();
         }
         let now = clock::now();
-        let expires_at = now + now.saturating_since(started_at).min(MAX_ANSWER_TTL);
+        let expires_at = now + now.saturating_since(started_at).min(self.max_answer_ttl);
         match result {
             Ok(value) if self.answer.as_ref().is_none_or(|it| it.read < read) => {
                 self.answer = Some(Answer {
@@ -262,16 +267,32 @@ mod tests {
         assert!(reads.is_empty(), "only one read has started");
     }
 
+    /// A password may have changed since.
+    #[tokio::test]
+    async fn by_default_a_slow_answer_serves_no_later_call() {
+        let (reread, started_at) = (Reread::new(1), clock::now() - 60 * HEDGE_DELAY);
+        reread.0.send_modify(|reads| {
+            assert!(reads.start().is_some());
+            reads.finish(1, started_at, Ok(1));
+        });
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert_eq!(reread.get(Fallback::LastAnswer, || Ok(2)).await.unwrap(), 2);
+    }
+
     #[tokio::test]
     async fn a_late_answer_serves_the_next_attempt_for_a_limited_time() {
-        let (reread, started_at) = (Reread::new(1), clock::now() - 4 * MAX_ANSWER_TTL);
+        let limit = Duration::from_secs(5);
+        let (reread, started_at) = (
+            Reread::new(1).reusing_answers(limit),
+            clock::now() - 4 * limit,
+        );
         reread.0.send_modify(|reads| {
             assert!(reads.start().is_some());
             reads.finish(1, started_at, Ok(1));
         });
         let next = reread.get(Fallback::None, || Ok(2)).now_or_never();
         assert_eq!(next.unwrap().unwrap(), 1);
-        let later = clock::now() + 2 * MAX_ANSWER_TTL;
+        let later = clock::now() + 2 * limit;
         assert!(reread.0.borrow().result(later, u64::MAX).is_none());
     }
 }

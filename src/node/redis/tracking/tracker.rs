@@ -384,14 +384,13 @@ impl Tracker {
 }
 
 impl Flush for Tracker {
-    fn start_flush(&self) -> u64 {
+    fn start_flush(&self) {
         let mut state = self.state.lock();
         state.is_flushing = state.is_connected;
         self.changed.notify_one();
-        0
     }
 
-    fn is_flushed(&self, _: u64) -> bool {
+    fn is_flushed(&self) -> bool {
         !self.state.lock().is_flushing
     }
 }
