@@ -53,8 +53,10 @@ impl LeaseContext {
 
 impl Flush for LeaseContext {
     fn is_flushed(&self) -> bool {
-        let is_flushed = self.outstanding.is_empty();
+        self.outstanding.is_empty()
+    }
+
+    fn finish_flush(&self) {
         handles::report_pending();
-        is_flushed
     }
 }

@@ -60,7 +60,7 @@ impl ApplicationContext {
         }
     }
 
-    /// Runs a subscriber or a callback with the application's signal mask. The threads and programs
+    /// Runs a subscriber, recorder or callback with the application's signal mask. The threads and programs
     /// that it starts inherit the mask, and must not ignore TERM.
     pub(crate) fn with_signals<T>(&self, code: impl FnOnce() -> T) -> T {
         self.signals.apply_during(code)

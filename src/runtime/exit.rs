@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use crate::runtime::fork::ProcessOrigin;
 
-/// How long a shutdown waits for the servers, from its start or from the last guard that it drops.
+/// How long a shutdown waits for the servers, and how long again for the guards that it drops afterward.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How long a slow log can delay the exit.
@@ -36,6 +36,9 @@ pub(crate) trait Flush: Send + Sync {
     fn start_flush(&self) {}
 
     fn is_flushed(&self) -> bool;
+
+    /// Called after the wait, unless the thread is ending and so must not run the application's code.
+    fn finish_flush(&self) {}
 
     /// Returns true if [`EXIT_TIMEOUT`] does not apply.
     fn has_own_timeout(&self) -> bool {
@@ -133,15 +136,17 @@ impl ExitWork {
         let Some(work) = flush else { return };
         if work.runtime.is_ending.load(SeqCst) {
             return Shutdown::with(work, |shutdown, work| {
-                shutdown.deadline = Instant::now() + EXIT_TIMEOUT;
-                is_last().then(|| shutdown.wait_for(work));
+                if !std::mem::replace(&mut shutdown.has_late_guards, true) {
+                    shutdown.time_left = EXIT_TIMEOUT;
+                }
+                is_last().then(|| shutdown.finish(work));
             });
         }
         let origin = ProcessOrigin::current();
         let mut work = scopeguard::guard(work, move |work| {
             if !origin.is_forked_child() && work.list.has_changed().is_ok() {
                 work.runtime.is_ending.store(true, SeqCst);
-                Shutdown::with(work, |shutdown, work| shutdown.wait_for(work));
+                Shutdown::with(work, Shutdown::finish);
             }
         });
         handle.spawn(async move { while work.list.changed().await.is_ok() {} });
@@ -162,9 +167,10 @@ struct Awaited {
     runtime: Arc<Runtime>,
 }
 
-/// The routers of one runtime, which share their deadlines.
+/// The routers of one runtime, which share their timeouts.
 struct Shutdown {
-    deadline: Instant,
+    time_left: Duration,
+    has_late_guards: bool,
     log_deadline: Instant,
     routers: Vec<Awaited>,
     origin: ProcessOrigin,
@@ -177,7 +183,8 @@ impl Shutdown {
             let mut shutdown = shutdown.borrow_mut();
             shutdown.take_if(|it| it.routers[0].runtime.id != work.runtime.id);
             let shutdown = shutdown.get_or_insert_with(|| Self {
-                deadline: Instant::now() + EXIT_TIMEOUT,
+                time_left: EXIT_TIMEOUT,
+                has_late_guards: false,
                 log_deadline: Instant::now() + LOG_TIMEOUT,
                 routers: Vec::new(),
                 origin: ProcessOrigin::current(),
@@ -193,10 +200,19 @@ impl Shutdown {
         });
     }
 
-    fn wait_for(&self, work: &Awaited) {
-        let is_early = || Instant::now() < self.deadline;
+    fn finish(&mut self, work: &Awaited) {
+        self.wait_for(work);
+        let list = work.list.borrow().clone();
+        (list.iter().filter_map(Weak::upgrade)).for_each(|it| it.finish_flush());
+    }
+
+    fn wait_for(&mut self, work: &Awaited) {
+        let deadline = Instant::now() + self.time_left;
+        let is_early = || Instant::now() < deadline;
         if let Some(own) = &work.runtime.operations {
-            return wait_while(|| Token::strong_count(own) > 1 && is_early());
+            wait_while(|| Token::strong_count(own) > 1 && is_early());
+            self.time_left = deadline.saturating_duration_since(Instant::now());
+            return;
         }
         let list = work.list.borrow().clone();
         (list.iter().filter_map(Weak::upgrade)).for_each(|it| it.start_flush());
@@ -205,6 +221,7 @@ impl Shutdown {
                 |it: Arc<dyn Flush>| !it.is_flushed() && (it.has_own_timeout() || is_early());
             wait_while(|| work.upgrade().is_some_and(is_due));
         }
+        self.time_left = deadline.saturating_duration_since(Instant::now());
         wait_while(|| Token::strong_count(&work.events) > 1 && Instant::now() < self.log_deadline);
     }
 }
@@ -212,8 +229,10 @@ impl Shutdown {
 impl Drop for Shutdown {
     /// Waits again when the thread ends. A guard outside of the runtime's tasks hides which one was last.
     fn drop(&mut self) {
-        if !self.origin.is_forked_child() {
-            self.routers.iter().for_each(|it| self.wait_for(it));
+        if self.has_late_guards && !self.origin.is_forked_child() {
+            for work in std::mem::take(&mut self.routers) {
+                self.wait_for(&work);
+            }
         }
     }
 }

@@ -9,6 +9,7 @@
 //! reports them a moment later, unless a caller does so first (`lease/resume.rs`).
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -178,9 +179,9 @@ impl Series {
                 }
             }));
         }
-        let own = Arc::clone(&series);
+        let (own, application) = (Arc::clone(&series), ApplicationContext::current());
         helper.post(move || {
-            own.recorders.get_or_init(register);
+            application.with_signals(|| own.recorders.get_or_init(register));
             own.add_to_backlog();
         });
         series
@@ -220,11 +221,12 @@ impl Series {
         if let Some(helper) = helper
             && !backlog.is_report_due.swap(true, Ordering::AcqRel)
         {
+            let application = ApplicationContext::current();
             #[expect(clippy::disallowed_methods, reason = "runs on a helper")]
             helper.post(move || {
                 std::thread::sleep(REPORT_DELAY);
                 backlog.is_report_due.store(false, Ordering::Release);
-                backlog.report(&mut backlog.buffers.lock(), || true);
+                application.with_signals(|| backlog.report(&mut backlog.buffers.lock(), || true));
             });
         }
     }
@@ -292,11 +294,13 @@ pub(crate) fn report_pending() {
     let backlog = BACKLOG.get();
     if let Some(mut buffers) = backlog.buffers.try_lock_for(CALLER_TIMEOUT) {
         let (mut spent, mut before) = (Duration::ZERO, Instant::now());
-        backlog.report(&mut buffers, || {
+        let has_time = || {
             let now = Instant::now();
             spent += (now - std::mem::replace(&mut before, now)).min(MAX_UPDATE_TIME);
             spent < CALLER_TIMEOUT
-        });
+        };
+        // A router may be dropped with a thread-local, after those of the recorder. A panic would abort.
+        let _ = catch_unwind(AssertUnwindSafe(|| backlog.report(&mut buffers, has_time)));
     }
 }
 

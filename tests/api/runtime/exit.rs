@@ -102,3 +102,19 @@ fn a_later_runtime_does_not_wait_for_the_releases_of_others() {
     // A wait for the frozen server would take 250 ms every time.
     assert!(keys.into_iter().take(10).map(shutdown).min().unwrap() < ms(250));
 }
+
+#[test]
+fn the_routers_of_a_runtime_share_the_wait_for_a_frozen_server() {
+    const ROUTERS: u32 = 16;
+    let (server, [runtime, _]) = (RedisServer::start(), runtimes());
+    for key in 0..ROUTERS {
+        let builder = Router::builder().node("a", server.url()).init(Init::Now);
+        let router = runtime.block_on(builder.connect()).unwrap();
+        let guard = runtime.block_on(router.acquire(format!("job/{key}")).into_future());
+        runtime.spawn(async { (router, guard, std::future::pending::<()>().await) });
+    }
+    server.freeze();
+    let started = std::time::Instant::now();
+    drop(runtime);
+    assert!(started.elapsed() < ms(500) + ringlock_test_support::MARGIN);
+}
