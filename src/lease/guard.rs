@@ -451,9 +451,7 @@ impl Guard {
         let loss = self.lease.check(now);
         // Emit first, so that this event precedes the next holder's.
         events::released(&self.lease.key, self.fence);
-        let is_last = self.lease.leave(now);
-        self.leases.flush_at_exit();
-        (loss, is_last)
+        (loss, self.lease.leave(now))
     }
 
     /// Ends the lease for this holder. The last holder waits for the nodes' replies to the release.
@@ -505,7 +503,10 @@ impl Drop for Guard {
             return;
         }
         if self.attempts > 0 {
+            // The runtime must be known before the release starts, and may have to wait right after.
+            self.leases.executor.flush_at_exit(|| false);
             self.leave(clock::now());
+            self.leases.flush_at_exit();
             return_to_caller();
         }
     }

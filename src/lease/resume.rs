@@ -32,12 +32,13 @@ thread_local! {
 /// Awaits `work`, and resumes the caller.
 pub(crate) fn resume<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
     let mut resume = Resume::default();
-    poll_fn(move |context| resume.poll(|| Pin::new(&mut work).poll(context)))
+    poll_fn(move |context| resume.poll(context, |it| Pin::new(&mut work).poll(it)))
 }
 
 /// Resumes the caller when a call completes, and when this value is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Resume {
+    /// The call has waited, and may have been woken from another thread.
     has_waited: bool,
     has_woken: bool,
     /// The result must not wait for the log or the metrics.
@@ -55,9 +56,16 @@ impl Resume {
     }
 
     #[inline]
-    pub(crate) fn poll<T>(&mut self, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
+    pub(crate) fn poll<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        poll: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
         let was_nested = scopeguard::guard(IS_NESTED.replace(true), |it| IS_NESTED.set(it));
-        let (polled, is_outermost) = (poll(), !*was_nested);
+        let is_outermost = !*was_nested;
+        // A wake from inside the runtime overtakes nothing.
+        self.has_waited = self.has_waited && !(is_outermost && wake::take_relayed(context.waker()));
+        let polled = poll(context);
         drop(was_nested);
         if polled.is_ready() {
             self.return_to_caller();
@@ -145,7 +153,7 @@ impl<F: Future + Unpin> Future for SameProcess<F> {
         }
         let Self { work, resume, .. } = &mut *self;
         match work {
-            Some(work) => resume.poll(|| Pin::new(work).poll(context)),
+            Some(work) => resume.poll(context, |it| Pin::new(work).poll(it)),
             None => Poll::Pending,
         }
     }

@@ -96,6 +96,10 @@ impl Runtimes {
 
     /// Returns the token for an operation that the current runtime starts.
     pub(crate) fn token(&self) -> Option<Token> {
+        // Most routers have one runtime, and the handle's reference count is contended.
+        if self.all.load().iter().all(|it| it.operations.is_none()) {
+            return None;
+        }
         let id = Handle::try_current().ok()?.id();
         (self.creator != Some(id)).then(|| self.with(id, |it| it.operations.clone()))?
     }

@@ -4,6 +4,9 @@
 //! a system call each time, and a busy runtime takes only one task from there in a few dozen. So a
 //! connection collects the wakers, and spawns one task that wakes them inside their runtime.
 //!
+//! With several workers, even a single caller is woken in that way. Such a caller cannot overtake the
+//! task in a worker's LIFO slot, which spares it a task of its own in `lease/resume.rs`.
+//!
 //! A connection's own thread reads each reply at once, however busy the application is. Its callers
 //! would always find it idle, and write their requests one by one. So the connection holds requests
 //! back while many callers are about to run.
@@ -11,6 +14,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, RawWakerVTable, Waker};
 
 use parking_lot::Mutex;
@@ -18,7 +22,7 @@ use tokio::runtime::{Handle, Id};
 
 use crate::runtime::application::ApplicationContext;
 
-/// For fewer callers, the extra task would cost more than it saves.
+/// For fewer callers on a single worker, the extra task would cost more than it saves.
 const MIN_RELAYED: usize = 3;
 
 /// From this many callers that have their replies and have yet to run, the runtime counts as busy.
@@ -86,6 +90,26 @@ pub(crate) fn take_wake() -> bool {
     HAS_WOKEN.take()
 }
 
+/// Returns true, once, if a [`Relay`] has woken this task. A collision in the table makes it false,
+/// which is always safe.
+#[inline]
+pub(crate) fn take_relayed(waker: &Waker) -> bool {
+    let (slot, task) = (relayed_slot(waker), waker.data().addr());
+    let is_relayed = task != 0 && slot.load(Ordering::Relaxed) == task;
+    if is_relayed {
+        slot.store(0, Ordering::Relaxed);
+    }
+    is_relayed
+}
+
+fn relayed_slot(waker: &Waker) -> &'static AtomicUsize {
+    const BITS: u32 = 14;
+    static TASKS: [AtomicUsize; 1 << BITS] = [const { AtomicUsize::new(0) }; 1 << BITS];
+    // Fibonacci hashing, which spreads evenly spaced addresses with few collisions.
+    let hash = (waker.data().addr() as u64 / 128).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    &TASKS[(hash >> (u64::BITS - BITS)) as usize]
+}
+
 /// Wakes the callers of one connection.
 pub(crate) struct Relay {
     /// The runtime that created the router, unless the connection runs there itself.
@@ -111,7 +135,10 @@ impl Relayed {
     fn wake_all(&mut self) -> usize {
         self.tasks -= 1;
         let count = self.wakers.len();
-        self.wakers.drain(..).for_each(Waker::wake);
+        for waker in self.wakers.drain(..) {
+            relayed_slot(&waker).store(waker.data().addr(), Ordering::Relaxed);
+            waker.wake();
+        }
         count
     }
 }
@@ -146,7 +173,8 @@ impl Relay {
         let is_its_task = |it: &CallerWaker| {
             it.runtime == Some(runtime.id()) && std::ptr::eq(it.waker.vtable(), self.task_vtable)
         };
-        if self.callers.iter().filter(|it| is_its_task(it)).count() >= MIN_RELAYED {
+        let min = if self.workers > 1 { 1 } else { MIN_RELAYED };
+        if self.callers.iter().filter(|it| is_its_task(it)).count() >= min {
             let tasks = self.callers.extract_if(.., |it| is_its_task(it));
             let mut relayed = self.relayed.lock();
             relayed.wakers.extend(tasks.map(|it| it.waker));

@@ -169,9 +169,13 @@ impl<K> Outcomes<K> {
     }
 
     /// Calls `poll`, and resumes the caller if that is ready.
-    fn resumed<T>(&mut self, poll: impl FnOnce(&mut Self) -> Poll<T>) -> Poll<T> {
+    fn resumed<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        poll: impl FnOnce(&mut Self, &mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
         let mut resume = std::mem::take(&mut self.resume);
-        let polled = resume.poll(|| poll(self));
+        let polled = resume.poll(context, |it| poll(self, it));
         self.resume = resume;
         polled
     }
@@ -258,7 +262,7 @@ impl<K> Stream for Outcomes<K> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let budget = std::task::ready!(coop::poll_proceed(context));
-        self.resumed(|it| it.poll_arrival(context)).map(|arrival| {
+        self.resumed(context, Self::poll_arrival).map(|arrival| {
             budget.made_progress();
             let (index, result) = arrival?;
             Some((self.keys[index].take()?, result))
@@ -288,7 +292,7 @@ impl<K> Future for Gathering<K> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         std::task::ready!(coop::poll_proceed(context)).made_progress();
         let this = self.get_mut();
-        std::task::ready!(this.outcomes.resumed(|outcomes| {
+        std::task::ready!(this.outcomes.resumed(context, |outcomes, context| {
             while let Some((index, result)) = std::task::ready!(outcomes.poll_arrival(context)) {
                 this.gathered[index] = Some(result);
             }
