@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, TryFutureExt};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use ringlock::{Error, Router, RouterBuilder};
 use ringlock_test_support::{
     ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, eventually, is_waiting, ms, wait_until,
@@ -242,12 +243,16 @@ async fn holders_that_block_do_not_hold_up_those_who_may_join_them() {
 }
 
 /// Awaits `call`, and then blocks until the task that was last in this worker's LIFO slot has run.
+///
+/// Only a task that another thread wakes can find that slot full. `FuturesUnordered` makes sure of that,
+/// because ringlock relays only the wakers of plain tasks.
 async fn block_after<T>(call: impl Future<Output = T>) -> T {
-    let (mut call, mut polls) = (std::pin::pin!(call), 0);
+    let (mut call, mut polls) = (FuturesUnordered::from_iter([call]), 0);
     let (output, bystander) = std::future::poll_fn(|context| {
         polls += 1;
         let bystander = tokio::spawn(async {});
-        call.as_mut().poll(context).map(|it| (it, bystander))
+        call.poll_next_unpin(context)
+            .map(|it| (it.unwrap(), bystander))
     })
     .await;
     // A call that has not waited cannot have overtaken a task.
