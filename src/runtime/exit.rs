@@ -63,6 +63,8 @@ pub(crate) struct ExitWork {
 pub(crate) struct Runtimes {
     creator: Option<Id>,
     all: ArcSwap<Vec<Arc<Runtime>>>,
+    /// Whether any but the creator has. Most routers have one runtime, and need not ask for it.
+    has_others: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -88,6 +90,7 @@ impl Runtimes {
                 is_watched: AtomicBool::new(false),
                 is_ending: AtomicBool::new(false),
             });
+            self.has_others.fetch_or(new.operations.is_some(), SeqCst);
             let alive = all.iter().filter(|it| !it.is_ending.load(SeqCst));
             let next = alive.cloned().chain([new]).collect();
             self.all.compare_and_swap(&all, Arc::new(next));
@@ -96,8 +99,7 @@ impl Runtimes {
 
     /// Returns the token for an operation that the current runtime starts.
     pub(crate) fn token(&self) -> Option<Token> {
-        // Most routers have one runtime, and the handle's reference count is contended.
-        if self.all.load().iter().all(|it| it.operations.is_none()) {
+        if !self.has_others.load(SeqCst) {
             return None;
         }
         let id = Handle::try_current().ok()?.id();
@@ -107,11 +109,14 @@ impl Runtimes {
 
 impl ExitWork {
     pub(super) fn new(creator: Option<Id>) -> Self {
-        let all = ArcSwap::default();
         Self {
             list: watch::Sender::default(),
             events: Arc::default(),
-            runtimes: Arc::new(Runtimes { creator, all }),
+            runtimes: Arc::new(Runtimes {
+                creator,
+                all: ArcSwap::default(),
+                has_others: AtomicBool::new(false),
+            }),
         }
     }
 
