@@ -16,6 +16,7 @@ use crate::proto::membership::cluster_name::DEFAULT_KEY_PREFIX;
 use crate::proto::membership::identity::names_redis_cluster;
 use crate::proto::membership::topology::{MAX_DURATION, Node, Override, PermitLimit, Topology};
 use crate::proto::membership::view::View;
+use crate::proto::operation::passing::DEFAULT_WAIT;
 
 mod addresses;
 pub(crate) mod credentials;
@@ -233,9 +234,6 @@ const MAX_LOCAL_HANDOFFS: u32 = 16;
 
 /// The minimum `max_hold`. A shorter lease would end before its caller could use it.
 pub(crate) const MIN_HOLD: Duration = Duration::from_millis(10);
-
-/// The default of [`RouterConfig::wait`].
-pub(crate) const DEFAULT_WAIT: Duration = Duration::from_secs(15);
 
 /// The shortest node timeout.
 const MIN_NODE_TIMEOUT: Duration = Duration::from_millis(1);

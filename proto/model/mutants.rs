@@ -402,6 +402,7 @@ mod large_calls {
     each_is_caught! { Mutant;
         with_a_large_call_that_is_never_passed: NeverPassed in LARGE_CALL,
         with_a_large_call_that_makes_no_claim: NeverClaims in LARGE_CALL,
+        with_a_claim_that_never_grows: ClaimNeverGrows in LARGE_CALL,
         with_a_claim_that_never_ends: EndlessClaim in NESTED_CALLS,
         with_new_jobs_that_pass_as_early_as_nested_calls: NewJobsPassEarly in NESTED_CALLS,
     }

@@ -6,6 +6,7 @@ pub mod extend;
 pub mod known;
 pub mod machine;
 pub mod owner_attempt;
+pub mod passing;
 pub mod permits;
 pub mod release;
 pub mod running;

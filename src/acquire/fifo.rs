@@ -15,7 +15,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::sync::watch;
+use futures_util::future::OptionFuture;
+use tokio::sync::{Notify, watch};
 
 use crate::acquire::wait::{Conflict, RetryPacer, unprompted_retry_delay};
 use crate::clock;
@@ -24,8 +25,9 @@ use crate::error::Error;
 use crate::node::WatchEvent;
 use crate::node::wait_queue::{Join, QueueEntry, QueueStatus, SavedEntry, WaitQueues};
 use crate::proto::lease::Key;
-use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile};
-use crate::proto::operation::waiting::{CallTimes, Drain, WaitPolicy, WaitStep, head_timeout};
+use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile, head_timeout};
+use crate::proto::operation::passing::Drain;
+use crate::proto::operation::waiting::{CallTimes, WaitPolicy, WaitStep};
 use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
 
@@ -49,23 +51,27 @@ pub(super) fn may_have_waiters(view_nodes: &ViewNodes, key: &Key, probe: bool) -
 
 /// Asks whether the semaphore `key` has a queue, unless its node was asked just before.
 pub(super) fn probe_semaphore(view_nodes: &ViewNodes, key: &Key) -> Option<watch::Receiver<bool>> {
+    first_usable(view_nodes, key)?.probe_semaphore(key)
+}
+
+/// Returns the queues in which a new waiter for `key` would look first.
+fn first_usable(view_nodes: &ViewNodes, key: &Key) -> Option<Arc<dyn WaitQueues>> {
     let placement = view_nodes.view.place(key);
-    let mut all = placement
-        .nodes()
-        .iter()
-        .filter_map(|&node| view_nodes.handle(node).node.wait_queues());
-    let queues = all.find(|queues| queues.may_have_waiters(key, false).is_some());
-    queues?.probe_semaphore(key)
+    let nodes = placement.nodes().iter();
+    let mut all = nodes.filter_map(|&node| view_nodes.handle(node).node.wait_queues());
+    all.find(|queues| queues.may_have_waiters(key, false).is_some())
 }
 
 /// What a waiter needs in order to stand for several callers of a semaphore.
-pub(super) struct PermitCallers {
+pub(super) struct PermitCallers<'a> {
     /// The permits whose release ends a wait.
     pub(super) watched: Arc<[Key]>,
-    /// The caller with the earliest deadline.
-    pub(super) most_urgent: watch::Receiver<CallTimes>,
+    /// Returns the caller with the earliest deadline.
+    pub(super) most_urgent: Box<dyn Fn() -> CallTimes + Send + Sync + 'a>,
+    /// Notified when a caller comes or goes.
+    pub(super) changed: &'a Notify,
     /// Returns the argument of [`WaitPolicy::on_larger_head`] for a head.
-    pub(super) drain: Box<dyn Fn(WaiterId) -> Drain + Send + Sync>,
+    pub(super) drain: Box<dyn Fn(WaiterId) -> Drain + Send + Sync + 'a>,
     /// Orders this router's own waiters if no node can keep the queue.
     pub(super) local_queues: Arc<dyn WaitQueues>,
 }
@@ -78,7 +84,7 @@ pub(super) struct Waiter<'a> {
     /// `None` for a call that follows its own retry schedule, and does not queue.
     profile: Option<WaiterProfile>,
     policy: WaitPolicy,
-    permits: Option<PermitCallers>,
+    permits: Option<Box<PermitCallers<'a>>>,
     entry: Option<QueueEntry>,
     /// How many nodes of the key's group have been tried for `entry`.
     tried: usize,
@@ -132,8 +138,8 @@ impl<'a> Waiter<'a> {
         }
     }
 
-    pub(super) fn for_permits(mut self, callers: PermitCallers) -> Self {
-        self.permits = Some(callers);
+    pub(super) fn for_permits(mut self, callers: PermitCallers<'a>) -> Self {
+        self.permits = Some(Box::new(callers));
         self
     }
 
@@ -169,7 +175,14 @@ impl<'a> Waiter<'a> {
 
     fn join(&mut self, view_nodes: &ViewNodes, join: Join) {
         self.is_racing = false;
-        if self.has_place() {
+        // U1: after an outage or a change of view, newcomers would not see a place on another node.
+        let first = first_usable(view_nodes, self.key);
+        if self.has_place()
+            && self
+                .entry
+                .iter()
+                .all(|it| it.has_first_choice(first.as_ref()))
+        {
             self.entry.iter().for_each(QueueEntry::refresh);
         } else {
             self.tried = 0;
@@ -249,10 +262,6 @@ impl<'a> Waiter<'a> {
         if view_nodes.newest().is_some() || self.life.check().is_err() {
             return;
         }
-        if let Some(callers) = &mut self.permits {
-            self.policy
-                .set_call(*callers.most_urgent.borrow_and_update(), clock::now());
-        }
         self.policy
             .start_waiting(clock::now(), unprompted_retry_delay());
         let turn = async {
@@ -299,6 +308,10 @@ impl<'a> Waiter<'a> {
         // Without a watch, a stalled head cannot be recognized.
         let mut is_blind = false;
         loop {
+            let callers_changed = permits.as_ref().map(|it| it.changed.notified());
+            if let Some(callers) = permits {
+                policy.set_call((callers.most_urgent)(), clock::now());
+            }
             let (until, may_race) = match policy.step(clock::now()) {
                 WaitStep::WaitUntil(until) => (until, false),
                 WaitStep::RaceUntil(until) => (until, true),
@@ -323,7 +336,7 @@ impl<'a> Waiter<'a> {
                     }
                 }
                 () = clock::sleep_until(until) => {}
-                Some(call) = next_urgent_call(permits) => policy.set_call(call, clock::now()),
+                Some(()) = OptionFuture::from(callers_changed) => {}
             }
         }
         entry.refresh();
@@ -357,6 +370,7 @@ impl<'a> Waiter<'a> {
             if let (Some(position), Some(callers)) = (position, &self.permits)
                 && self.policy.is_behind_larger_call()
             {
+                self.policy.set_call((callers.most_urgent)(), clock::now());
                 self.policy.on_larger_head((callers.drain)(position.head));
             }
             return status;
@@ -366,6 +380,7 @@ impl<'a> Waiter<'a> {
 
     fn join_next_node(&mut self, view_nodes: &ViewNodes, join: Join) {
         let placement = view_nodes.view.place(self.key);
+        let first_choice = first_usable(view_nodes, self.key);
         self.entry = None;
         self.entry = placement.nodes().iter().skip(self.tried).find_map(|&node| {
             self.tried += 1;
@@ -380,11 +395,8 @@ impl<'a> Waiter<'a> {
             self.entry =
                 QueueEntry::new(Arc::clone(&callers.local_queues), self.key, profile, join);
         }
+        if let Some(entry) = &mut self.entry {
+            entry.first_choice = first_choice;
+        }
     }
-}
-
-async fn next_urgent_call(callers: &mut Option<PermitCallers>) -> Option<CallTimes> {
-    let most_urgent = &mut callers.as_mut()?.most_urgent;
-    most_urgent.changed().await.ok()?;
-    Some(*most_urgent.borrow())
 }

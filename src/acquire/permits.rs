@@ -185,8 +185,8 @@ settings! {
 impl AcquirePermit {
     /// Sets the number of permits to acquire, all or nothing. Defaults to one.
     ///
-    /// A call holds none of its permits while it waits. Smaller calls pass it while it has to wait
-    /// for a long holder, and otherwise let the permits drain for it.
+    /// A call holds none of its permits while it waits. Once the calls before it are served, it is served
+    /// within three times the longest hold, provided that smaller calls can wait as long.
     pub fn weight(mut self, permits: u16) -> Self {
         self.weight = permits;
         self
@@ -290,12 +290,9 @@ impl Call for AcquirePermit {
         }
         metrics.granted(|| clock::now().saturating_since(call.limits.started));
         guards.iter().for_each(|guard| guard.begin(None));
-        Ok(PermitGuard::new(
-            guards,
-            self.semaphores
-                .history
-                .start_hold(&call.semaphore, call.usual_wait()),
-        ))
+        let wait = self.each.retry.wait.unwrap_or_default();
+        let timer = self.semaphores.history.start_hold(&call.semaphore, wait);
+        Ok(PermitGuard::new(guards, timer))
     }
 }
 
@@ -308,7 +305,7 @@ impl AcquirePermit {
             call.limit(&leases.nodes())?;
             let mut refusal = None;
             // A direct attempt would keep the permits of a slow consumer idle.
-            if is_one_try || misses == 0 && !self.semaphores.has_waiters(&call.semaphore) {
+            if is_one_try || misses == 0 && !self.semaphores.has_waiters(call) {
                 match call.attempt_unless_queued(attempts).await {
                     Ok(Some(guards)) => return Ok(guards),
                     Ok(None) => {}
@@ -325,7 +322,7 @@ impl AcquirePermit {
                 Some(guards) => return Ok(guards),
                 // The call was not polled in its turn.
                 None if call.is_out_of_time() => {
-                    return call.without_deadline().take_free(attempts).await;
+                    return call.without_deadline().take(attempts).await;
                 }
                 None => misses += 1,
             }

@@ -87,7 +87,7 @@ async fn second_try<C: Call>(call: &C, error: Error) -> Result<C::Held, Error> {
     first
         .leases
         .executor
-        .spawn(async { drop(sender.send(again.await)) });
+        .spawn_for_caller(async { drop(sender.send(again.await)) });
     match result.await {
         Ok(Ok(held)) if !C::is_lost(&held) => Ok(held),
         _ => Err(error),

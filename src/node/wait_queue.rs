@@ -77,6 +77,8 @@ pub(crate) type SavedEntry = Mutex<Option<QueueEntry>>;
 /// A place in the queue of a key. Dropping it leaves the queue.
 pub(crate) struct QueueEntry {
     queues: Arc<dyn WaitQueues>,
+    /// The first usable queues when the waiter joined. They may have refused it.
+    pub(crate) first_choice: Option<Arc<dyn WaitQueues>>,
     key: Key,
     waiter: WaiterId,
     status: watch::Receiver<QueueStatus>,
@@ -94,10 +96,16 @@ impl QueueEntry {
         queues.join(key, waiter, join);
         Some(Self {
             queues,
+            first_choice: None,
             key: key.clone(),
             waiter,
             status,
         })
+    }
+
+    pub(crate) fn has_first_choice(&self, queues: Option<&Arc<dyn WaitQueues>>) -> bool {
+        let address = |it: &Arc<dyn WaitQueues>| Arc::as_ptr(it).addr();
+        self.first_choice.as_ref().map(address) == queues.map(address)
     }
 
     /// Reads the position again, rejoining after an eviction, and keeps the queue from expiring.

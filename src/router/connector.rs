@@ -153,7 +153,7 @@ impl Connector {
                 () = self.retry(|error| readiness.set_obstacle(error)) => {}
             }
         };
-        leases.executor.spawn(work);
+        leases.executor.spawn_for_caller(work);
         Ok(())
     }
 

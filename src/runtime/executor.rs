@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
-use tokio::runtime::{Handle, Id};
+use tokio::runtime::{Handle, Id, RuntimeFlavor};
 
 use crate::error::Error;
 use crate::runtime::application::ApplicationContext;
@@ -21,6 +21,10 @@ use crate::runtime::thread::Thread;
 #[derive(Clone, Debug)]
 pub(crate) struct Executor {
     host: Host,
+    #[cfg(feature = "redis")]
+    node_threads: Arc<super::thread::NodeThreads>,
+    /// Whether all of the router's nodes are in memory.
+    pub(crate) is_embedded: bool,
     pub(crate) application: ApplicationContext,
 }
 
@@ -32,7 +36,7 @@ enum Host {
     Thread(Arc<Thread>),
     /// The application's runtime, at its request.
     Application(Handle),
-    /// The runtime of a test that may pause its clock, and a thread for when that runtime has ended.
+    /// The runtime of a test, and a thread for when that runtime has ended.
     Test(Handle, Arc<Thread>),
 }
 
@@ -55,7 +59,13 @@ impl Executor {
     fn new(host: std::io::Result<Host>) -> Result<Self, Error> {
         let host = host.map_err(|error| Error::Thread(Arc::new(error)))?;
         let application = ApplicationContext::current();
-        Ok(Self { host, application })
+        Ok(Self {
+            host,
+            #[cfg(feature = "redis")]
+            node_threads: Arc::default(),
+            is_embedded: false,
+            application,
+        })
     }
 
     /// Makes the default executor use the application's timers, which a test may pause.
@@ -84,7 +94,7 @@ impl Executor {
     pub(crate) fn for_node(&self, nodes: usize) -> Self {
         let host = match &self.host {
             Host::Pool(_) if nodes == 1 => None,
-            Host::Pool(_) | Host::Test(..) => Thread::shared().map(Host::Pool).ok(),
+            Host::Pool(_) | Host::Test(..) => self.node_threads.next().map(Host::Pool).ok(),
             Host::Thread(_) | Host::Application(_) => None,
         };
         Self {
@@ -111,6 +121,23 @@ impl Executor {
     /// polling reads the parent's replies, and dropping a socket shuts it down.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(Box::pin(work));
+    }
+
+    /// Spawns `work` that the caller waits for; see [`Self::caller_runtime`].
+    pub(crate) fn spawn_for_caller(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let mut executor = self.clone();
+        if let (Host::Pool(thread), Some(runtime)) = (&self.host, self.caller_runtime()) {
+            executor.host = Host::Test(runtime, Arc::clone(thread));
+        }
+        executor.spawn(work);
+    }
+
+    /// Returns the caller's runtime if it is single-threaded and the nodes are in memory. A test then does
+    /// not race another thread for its own calls. Renewals stay on ringlock's threads.
+    pub(crate) fn caller_runtime(&self) -> Option<Handle> {
+        let applies = self.is_embedded && matches!(self.host, Host::Pool(_));
+        let runtime = applies.then(Handle::try_current)?.ok();
+        runtime.filter(|it| it.runtime_flavor() == RuntimeFlavor::CurrentThread)
     }
 
     /// Spawns `work`, and calls `on_end` after it has finished, panicked or been dropped with its

@@ -17,7 +17,7 @@ use crate::runtime::helper::{self, Helper};
 /// There is one shared thread for each CPU, up to this number.
 const MAX_THREADS: usize = 16;
 
-/// Even on few CPUs, a router's renewals should not take turns with one of three busy connections.
+/// Even on few CPUs, a router's renewals should not take turns with busy connections.
 const MIN_THREADS: usize = 4;
 
 static POOL: PerProcess<Mutex<Pool>> = PerProcess::new();
@@ -37,7 +37,7 @@ impl Thread {
         let pool = POOL.get();
         let mut pool = pool.lock();
         let thread = pool.least_used(Self::start)?;
-        timer::set_threads(pool.0.iter().map(|it| Weak::clone(it) as _).collect());
+        timer::set_threads(pool.slots.iter().map(|it| Weak::clone(it) as _).collect());
         Ok(thread)
     }
 
@@ -81,12 +81,43 @@ impl Drop for Thread {
 pub fn shared_runtimes() -> Vec<Handle> {
     let pool = POOL.get();
     let pool = pool.lock();
-    let threads = pool.0.iter().filter_map(Weak::upgrade);
+    let threads = pool.slots.iter().filter_map(Weak::upgrade);
     threads.map(|it| it.runtime.clone()).collect()
 }
 
-/// One slot for each thread that may run.
-struct Pool(Vec<Weak<Thread>>);
+/// The threads of one router's connections, in the order of their next use.
+///
+/// One CPU is left to the callers. More threads would only preempt each other, and make batches smaller.
+#[cfg(feature = "redis")]
+#[derive(Debug, Default)]
+pub(super) struct NodeThreads(Mutex<Vec<Arc<Thread>>>);
+
+#[cfg(feature = "redis")]
+impl NodeThreads {
+    /// Returns the thread for another node.
+    pub(super) fn next(&self) -> io::Result<Arc<Thread>> {
+        let cpus = POOL.get().lock().cpus;
+        self.next_for_cpus(cpus)
+    }
+
+    fn next_for_cpus(&self, cpus: usize) -> io::Result<Arc<Thread>> {
+        let mut threads = self.0.lock();
+        let thread = if threads.is_empty() || threads.len() + 1 < cpus.min(MAX_THREADS) {
+            Thread::shared()?
+        } else {
+            threads.remove(0)
+        };
+        threads.push(Arc::clone(&thread));
+        Ok(thread)
+    }
+}
+
+struct Pool {
+    /// One for each thread that may run.
+    slots: Vec<Weak<Thread>>,
+    #[cfg(feature = "redis")]
+    cpus: usize,
+}
 
 impl Default for Pool {
     fn default() -> Self {
@@ -97,15 +128,19 @@ impl Default for Pool {
 impl Pool {
     fn for_cpus(cpus: usize) -> Self {
         let threads = cpus.clamp(MIN_THREADS, MAX_THREADS);
-        Self((0..threads).map(|_| Weak::new()).collect())
+        Self {
+            slots: (0..threads).map(|_| Weak::new()).collect(),
+            #[cfg(feature = "redis")]
+            cpus,
+        }
     }
 
     /// Fills a free slot with `start`. If there is none or the system refuses a thread, returns the
     /// running thread with the fewest users.
     fn least_used(&mut self, start: fn() -> io::Result<Arc<Thread>>) -> io::Result<Arc<Thread>> {
-        let running = self.0.iter().filter_map(Weak::upgrade);
+        let running = self.slots.iter().filter_map(Weak::upgrade);
         let running = running.min_by_key(Arc::strong_count);
-        let started = match self.0.iter_mut().find(|slot| slot.strong_count() == 0) {
+        let started = match self.slots.iter_mut().find(|slot| slot.strong_count() == 0) {
             Some(slot) => start().inspect(|thread| *slot = Arc::downgrade(thread)),
             None => Err(io::ErrorKind::QuotaExceeded.into()),
         };
@@ -128,6 +163,16 @@ mod tests {
                 users.iter().all(|it| Arc::strong_count(it) == 64 / threads),
                 "{cpus} CPUs"
             );
+        }
+    }
+
+    #[test]
+    #[cfg(feature = "redis")]
+    fn the_connections_of_a_router_leave_one_cpu_to_its_callers() {
+        for (cpus, expected) in [(1, 1), (2, 1), (4, 3), (256, MAX_THREADS - 1)] {
+            let threads = NodeThreads::default();
+            (0..40).for_each(|_| drop(threads.next_for_cpus(cpus).unwrap()));
+            assert_eq!(threads.0.lock().len(), expected, "{cpus} CPUs");
         }
     }
 

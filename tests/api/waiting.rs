@@ -3,4 +3,6 @@
 mod calls;
 mod fifo;
 mod permit_order;
+mod permit_promise;
+mod recovery;
 mod wakeups;

@@ -10,6 +10,7 @@
 )]
 
 mod locks;
+mod passing;
 mod permits;
 
 use std::process::{Command, Stdio};
@@ -26,17 +27,27 @@ const ON_CURRENT_RUNTIME: &str = "RINGLOCK_BENCH_CURRENT_RUNTIME";
 
 #[derive(Clone, Copy)]
 enum Load {
-    Scope { tasks: usize },
-    Sharded { tasks: usize },
+    Scope {
+        tasks: usize,
+    },
+    Sharded {
+        tasks: usize,
+    },
     Wait,
     Idle,
     Leases,
-    Saturation { routers: usize },
-    Burst { routers: usize },
+    Saturation {
+        routers: usize,
+    },
+    Burst {
+        routers: usize,
+    },
+    /// Prints a table instead of a figure.
+    Passing,
 }
 
 /// The name, the unit, the servers, the rounds and the load of each scene.
-const SCENES: [(&str, &str, usize, usize, Load); 15] = [
+const SCENES: [(&str, &str, usize, usize, Load); 16] = [
     ("scope-1", "locks/s", 1, 7, Load::Scope { tasks: 1 }),
     ("scope-16", "locks/s", 1, 7, Load::Scope { tasks: 16 }),
     ("scope-256", "locks/s", 1, 7, Load::Scope { tasks: 256 }),
@@ -76,6 +87,7 @@ const SCENES: [(&str, &str, usize, usize, Load); 15] = [
     ),
     ("burst-1", "ms", 1, 3, Load::Burst { routers: 1 }),
     ("burst-6", "ms", 1, 3, Load::Burst { routers: 6 }),
+    ("passing", "waits", 1, 1, Load::Passing),
 ];
 
 fn main() {
@@ -83,7 +95,7 @@ fn main() {
     match &arguments[..] {
         [_, mode, scene, urls @ ..] if mode == "turn" => {
             let (.., load) = SCENES.into_iter().find(|it| it.0 == scene).unwrap();
-            println!("{}", measure(load, urls));
+            measure(load, urls).inspect(|figure| println!("{figure}"));
         }
         [latest, mode, earlier, wanted @ ..] if mode == "compare" => {
             compare(earlier, latest, wanted)
@@ -111,7 +123,7 @@ fn compare(earlier: &str, latest: &str, wanted: &[String]) {
         if matches!(load, Load::Scope { .. } | Load::Sharded { .. } | Load::Wait) {
             contenders.push(("on_current_runtime", latest, true));
         }
-        let mut figures = vec![Vec::new(); contenders.len()];
+        let mut outputs = vec![Vec::new(); contenders.len()];
         for round in 0..rounds {
             for index in (0..contenders.len()).map(|it| (it + round) % contenders.len()) {
                 let (_, program, uses_option) = contenders[index];
@@ -119,13 +131,24 @@ fn compare(earlier: &str, latest: &str, wanted: &[String]) {
                 command
                     .args(["turn", scene])
                     .envs(uses_option.then_some((ON_CURRENT_RUNTIME, "1")));
-                figures[index].push(turn(command, servers, load));
+                outputs[index].push(turn(command, servers, load));
             }
         }
         println!("{scene} ({unit}; rounds: {rounds})");
-        for ((name, ..), own) in contenders.iter().zip(&figures) {
-            let mut ratios: Vec<_> = own.iter().zip(&figures[0]).map(|(a, b)| a / b).collect();
-            let (figure, ratio) = (median(&mut own.clone()), median(&mut ratios));
+        let parse = |outputs: &[String]| -> Vec<f64> {
+            outputs
+                .iter()
+                .map(|it| it.trim().parse().unwrap())
+                .collect()
+        };
+        for ((name, ..), own) in contenders.iter().zip(&outputs) {
+            if matches!(load, Load::Passing) {
+                print!("  {name}\n{}", own.concat());
+                continue;
+            }
+            let (mut own, earlier) = (parse(own), parse(&outputs[0]));
+            let mut ratios: Vec<_> = own.iter().zip(earlier).map(|(a, b)| a / b).collect();
+            let (figure, ratio) = (median(&mut own), median(&mut ratios));
             println!(
                 "  {name:20} {figure:9.1}   ratio {ratio:.2} ({:.2} to {:.2})",
                 ratios[0],
@@ -135,8 +158,8 @@ fn compare(earlier: &str, latest: &str, wanted: &[String]) {
     }
 }
 
-/// Runs `command` on new servers, and returns the figure that it prints.
-fn turn(mut command: Command, servers: usize, load: Load) -> f64 {
+/// Runs `command` on new servers, and returns what it prints.
+fn turn(mut command: Command, servers: usize, load: Load) -> String {
     let is_distant = matches!(load, Load::Saturation { .. } | Load::Burst { .. });
     let start = |_| {
         let (folder, port) = (tempfile::tempdir().unwrap(), free_port(HOST).to_string());
@@ -160,16 +183,13 @@ fn turn(mut command: Command, servers: usize, load: Load) -> f64 {
     let _servers: Vec<_> = (0..servers).map(start).collect();
     let output = command.stderr(Stdio::inherit()).output().unwrap();
     assert!(output.status.success(), "{command:?} failed");
-    String::from_utf8_lossy(&output.stdout)
-        .trim()
-        .parse()
-        .unwrap()
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[tokio::main(worker_threads = 2)]
-async fn measure(load: Load, urls: &[String]) -> f64 {
+async fn measure(load: Load, urls: &[String]) -> Option<f64> {
     let connect = async || builder(urls).connect().await.unwrap();
-    match load {
+    Some(match load {
         Load::Scope { tasks } => {
             let router = builder(urls).replicas(urls.len()).connect().await.unwrap();
             locks::throughput(router, tasks).await
@@ -182,7 +202,11 @@ async fn measure(load: Load, urls: &[String]) -> f64 {
         Load::Leases => locks::leases_kept(connect().await).await,
         Load::Saturation { routers } => permits::share_in_use(urls, routers).await,
         Load::Burst { routers } => permits::recovery_time(urls, routers).await,
-    }
+        Load::Passing => {
+            passing::report(urls).await;
+            return None;
+        }
+    })
 }
 
 fn builder(urls: &[String]) -> RouterBuilder {

@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use ringlock_proto::node::wait_queue::{PermitDemand, Position, WaiterId, WaiterProfile};
-use ringlock_proto::operation::waiting::{CallTimes, Claim, Drain, WaitPolicy};
+use ringlock_proto::operation::passing::{Claim, Drain};
+use ringlock_proto::operation::waiting::{CallTimes, WaitPolicy};
 use ringlock_proto::time::Instant;
 use stateright::{Checker, Model, Property};
 
@@ -26,6 +27,7 @@ const NOT_STARVED: &str = "the large call is served within a few holds after the
 pub(crate) enum Mutant {
     NeverPassed,
     NeverClaims,
+    ClaimNeverGrows,
     EndlessClaim,
     NewJobsPassEarly,
 }
@@ -126,7 +128,6 @@ impl Scenario {
             since: *state.noticed[if self.is_nested { 0 } else { stream }].get_or_insert(now),
             hold: Duration::ZERO,
             is_holding: is_nested || self.mutant == Some(Mutant::NewJobsPassEarly),
-            wait: Duration::MAX,
         });
         if policy.may_pass(now) && self.mutant != Some(Mutant::NeverPassed) {
             state.streams[stream] = Stream::Holding { since: state.tick };
@@ -138,7 +139,9 @@ impl Scenario {
             return;
         }
         state.is_served = state.free() == [true; PERMITS];
-        let (now, since) = (state.now(), state.seen.1);
+        let now = state.now();
+        let is_blind = self.mutant == Some(Mutant::ClaimNeverGrows);
+        let since = if is_blind { now } else { state.seen.1 };
         state.seen = ([false; PERMITS], now);
         if !state.is_served
             && self.mutant != Some(Mutant::NeverClaims)
@@ -237,6 +240,6 @@ pub(crate) fn is_caught(mutant: Mutant, mut scenario: Scenario) {
         .join()
         .assert_any_discovery(match mutant {
             Mutant::NeverPassed | Mutant::EndlessClaim => NOT_BLOCKED,
-            Mutant::NeverClaims | Mutant::NewJobsPassEarly => NOT_STARVED,
+            Mutant::NeverClaims | Mutant::ClaimNeverGrows | Mutant::NewJobsPassEarly => NOT_STARVED,
         });
 }

@@ -19,6 +19,15 @@ pub type WaiterId = u128;
 /// The longest round-trip time that a waiter can claim. It bounds the wait for a dead head.
 const MAX_RTT: Duration = Duration::from_millis(500);
 
+/// How long the head may leave the key free before it is evicted, besides [`HEAD_ROUND_TRIPS`].
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// The round trips in which a new head is woken, fails once, reads the key and acquires it.
+const HEAD_ROUND_TRIPS: u32 = 4;
+
+/// A call may race the head for this long before its deadline, or for half of a shorter wait.
+pub(crate) const MAX_RACE_TIME: Duration = Duration::from_secs(1);
+
 const HAS_CLAIM: u128 = 0x800;
 
 /// What other waiters need to know about a waiter. It is part of the [`WaiterId`].
@@ -94,6 +103,11 @@ impl WaiterProfile {
             }),
         }
     }
+}
+
+/// Returns the time in which a running waiter reacts to a change of the key or its queue.
+pub fn head_timeout(waiter: WaiterProfile) -> Duration {
+    HEAD_TIMEOUT + HEAD_ROUND_TRIPS * waiter.rtt
 }
 
 /// A waiter's position in a [`WaitQueue`].

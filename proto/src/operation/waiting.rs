@@ -1,16 +1,13 @@
-//! What a waiter does while others are ahead of it in a key's queue (U4, U5, U9), and when a call
-//! for several permits holds up smaller ones (U10). No safety rule depends on either.
+//! What a waiter does while others are ahead of it in a key's queue (U4, U5, U9). No safety rule
+//! depends on it.
 
 use std::time::Duration;
 
-use crate::node::wait_queue::{Position, WaiterId, WaiterProfile};
+use crate::node::wait_queue::{
+    HEAD_TIMEOUT, MAX_RACE_TIME, Position, WaiterId, WaiterProfile, head_timeout,
+};
+use crate::operation::passing::Drain;
 use crate::time::Instant;
-
-/// How long the head may leave the key free before it is evicted, besides [`HEAD_ROUND_TRIPS`].
-const HEAD_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// The round trips in which a new head is woken, fails once, reads the key and acquires it.
-const HEAD_ROUND_TRIPS: u32 = 4;
 
 /// The pause between two checks on the head, per waiter in between. It keeps the reads of a long
 /// queue from growing with its length.
@@ -19,17 +16,9 @@ const HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest pause between two checks on the head.
 const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A call may race the head for this long before its deadline, or for half of a shorter wait.
-const MAX_RACE_TIME: Duration = Duration::from_secs(1);
-
 /// Behind a larger call of version 0.2.1, which cannot stop those that pass it, a waiter makes only one
 /// of this many periodic attempts.
 const RETRIES_PER_OLD_HEAD_ATTEMPT: u32 = 3;
-
-/// Returns the time in which a running waiter reacts to a change of the key or its queue.
-pub fn head_timeout(waiter: WaiterProfile) -> Duration {
-    HEAD_TIMEOUT + HEAD_ROUND_TRIPS * waiter.rtt
-}
 
 /// Returns how long granted permits are kept for a caller that is not polled, after it has missed this
 /// many grants (U8). The time grows, so that a caller on a busy runtime is served too.
@@ -48,17 +37,11 @@ pub struct CallTimes {
     pub node_timeout: Duration,
 }
 
-/// What a router knows while it lets the permits drain for a larger call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Drain {
-    /// When it first saw that call at the head.
-    pub since: Instant,
-    /// Its own longest recent hold of these permits.
-    pub hold: Duration,
-    /// Whether it holds one of these permits. That holder may be the caller that waits for another.
-    pub is_holding: bool,
-    /// How long its callers usually wait. The drain ends before they would give up.
-    pub wait: Duration,
+impl CallTimes {
+    fn wait(self) -> Duration {
+        let deadline = self.deadline.unwrap_or(Instant::MAX);
+        deadline.saturating_since(self.started)
+    }
 }
 
 /// The next action of a waiter that is not the head.
@@ -130,13 +113,14 @@ impl WaitPolicy {
     pub fn start_waiting(&mut self, now: Instant, retry_interval: Duration) {
         (self.retry_interval, self.retry_at) = (retry_interval, now + retry_interval);
         (self.overdue_at, self.retries) = (None, 0);
-        self.set_call(self.call, now);
+        self.has_last_attempt = now < self.last_attempt_at();
     }
 
     /// Makes a waiter that stands for several calls act for another one of them.
     pub fn set_call(&mut self, call: CallTimes, now: Instant) {
-        self.call = call;
-        self.has_last_attempt = now < self.last_attempt_at();
+        if std::mem::replace(&mut self.call, call) != call {
+            self.has_last_attempt = now < self.last_attempt_at();
+        }
     }
 
     /// Returns until when to wait for a position that was requested at `now`.
@@ -174,7 +158,7 @@ impl WaitPolicy {
         self.overdue_at.get_or_insert(now + delay);
     }
 
-    /// Records that the waiter lets the permits drain for the head.
+    /// Records that the waiter lets the permits drain for the head, which is a larger call.
     pub fn on_larger_head(&mut self, drain: Drain) {
         self.drain = Some(drain);
     }
@@ -192,24 +176,17 @@ impl WaitPolicy {
     }
 
     fn passes_from(&self) -> Instant {
-        self.head()
-            .claim()
-            .map_or(Instant::MAX, |claim| self.drained_at(claim))
+        let drain = self.drain.filter(|_| self.head().claim().is_some());
+        drain.map_or(Instant::MAX, |drain| {
+            let drained_at = drain.ends_at(self.head(), self.call.wait());
+            drained_at.min(self.out_of_turn_at())
+        })
     }
 
-    /// Returns when holds like those of this process have ended, and `claim` has passed.
-    fn drained_at(&self, claim: Duration) -> Instant {
-        let drain = self.drain.filter(|_| self.is_behind_larger_call());
-        drain.map_or(Instant::MAX, |drain| {
-            // Nested calls pass first, so that their jobs end before new ones start.
-            let after_nested = if drain.is_holding {
-                Duration::ZERO
-            } else {
-                claim
-            };
-            let time = 2 * head_timeout(self.head()) + claim.max(drain.hold * 3 / 2) + after_nested;
-            drain.since + time.min(drain.wait.saturating_sub(MAX_RACE_TIME))
-        })
+    /// Returns when the call attempts out of turn because it is about to time out.
+    fn out_of_turn_at(&self) -> Instant {
+        let protected = self.drain.map(|it| it.protects_until(self.head()));
+        self.last_attempt_at().max(protected.unwrap_or_default())
     }
 
     /// Records that the waiter races the head. It may do so again once the queue has advanced.
@@ -224,17 +201,11 @@ impl WaitPolicy {
 
     /// Returns what to do at `now`.
     pub fn step(&mut self, now: Instant) -> WaitStep {
-        let (evict_at, is_behind_larger) = (
-            self.overdue_at.unwrap_or(Instant::MAX),
-            self.is_behind_larger_call(),
-        );
-        let last_attempt = if !self.has_last_attempt {
-            Instant::MAX
-        } else if is_behind_larger && self.head().claim() != Some(Duration::ZERO) {
-            // Calls with short waits would otherwise starve the head.
-            self.last_attempt_at().max(self.drained_at(Duration::ZERO))
+        let evict_at = self.overdue_at.unwrap_or(Instant::MAX);
+        let last_attempt = if self.has_last_attempt {
+            self.out_of_turn_at()
         } else {
-            self.last_attempt_at()
+            Instant::MAX
         };
         if let Some(position) = self.position.filter(|_| now >= evict_at) {
             (self.overdue_at, self.has_advanced) = (None, false);
@@ -249,7 +220,7 @@ impl WaitPolicy {
         }
         if now >= self.retry_at {
             (self.retry_at, self.retries) = (now + self.retry_interval, self.retries + 1);
-            let is_due = !is_behind_larger
+            let is_due = !self.is_behind_larger_call()
                 || self.head().claim().is_none() && self.retries >= RETRIES_PER_OLD_HEAD_ATTEMPT;
             return if is_due {
                 WaitStep::Attempt
@@ -288,32 +259,10 @@ impl WaitPolicy {
 
     fn before_deadline(&self, lead: impl FnOnce(Duration) -> Duration) -> Instant {
         self.call.deadline.map_or(Instant::MAX, |deadline| {
-            (deadline - lead(deadline.saturating_since(self.call.started))).max(self.yields_until)
+            (deadline - lead(self.call.wait())).max(self.yields_until)
         })
     }
 }
 
-/// The claim of a call for several permits against smaller calls (U10).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Claim {
-    /// The value for the call's place in the queue.
-    pub time: Duration,
-    ends_at: Instant,
-}
-
-impl Claim {
-    /// Records that an attempt failed, although enough different permits have been free or released `since`
-    /// that time. So no long holder is in the way. Returns true if the call has a new claim.
-    pub fn on_passed(&mut self, since: Instant, now: Instant, own: WaiterProfile) -> bool {
-        // A holder may be waiting for a further permit, so every claim must end.
-        if now < self.ends_at {
-            return false;
-        }
-        let turnover = now.saturating_since(since.max(self.ends_at));
-        let millis = (turnover * 3 / 2 + head_timeout(own)).as_millis() as u64;
-        // The times that an id can express.
-        self.time = Duration::from_millis(millis.next_power_of_two() - 1);
-        self.ends_at = now + 2 * head_timeout(own) + 2 * self.time;
-        true
-    }
-}
+#[cfg(test)]
+mod tests;

@@ -3,13 +3,11 @@
 
 mod picks;
 
-use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 
-pub(super) use self::picks::Picks;
+use self::picks::Picks;
 use crate::acquire::Acquire;
 use crate::acquire::call::{AcquireCall, count_grant, record_outcome};
 use crate::acquire::failure::FailedAttempt;
@@ -19,7 +17,6 @@ use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::config::DEFAULT_WAIT;
 use crate::error::Error;
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::lifecycle::operation::Operation;
@@ -46,8 +43,33 @@ pub(super) struct Refused {
     pub(super) failed: Box<FailedAttempt>,
     /// The permits that an immediate retry may get, sorted.
     pub(super) free: Vec<u16>,
+    /// How many of them it needs.
+    pub(super) needed: u16,
     /// Whether the attempt got some of its permits, and has released them again.
     is_partial: bool,
+}
+
+/// The result of an attempt, or an error that waiting cannot cure.
+pub(super) type Attempted<T> = Result<Result<T, Refused>, Error>;
+
+/// Attempts for one call, or for the callers of a lane.
+pub(super) trait Taker {
+    type Taken;
+
+    /// `free` are the permits that the last refusal has reported.
+    async fn try_once(&mut self, limits: Limits, free: &[u16]) -> Attempted<Self::Taken>;
+}
+
+impl Taker for AcquirePermitCall {
+    type Taken = Vec<Guard>;
+
+    async fn try_once(&mut self, limits: Limits, free: &[u16]) -> Attempted<Vec<Guard>> {
+        let view_nodes = self.each.leases.nodes();
+        let limit = self.limit(&view_nodes)?;
+        let numbers = pick(free, rand::random_range(0..limit), limit).take(self.weight.into());
+        let attempt = self.attempt(&view_nodes, limits, limit, numbers.collect());
+        Ok(attempt.await)
+    }
 }
 
 impl AcquirePermitCall {
@@ -63,14 +85,12 @@ impl AcquirePermitCall {
         }
         // Asking beside the attempt adds no round trip. If there is a queue, the permits go back.
         let probe = may_wait.then(|| fifo::probe_semaphore(&view_nodes, queue));
-        let guards = self.take_free(attempts).await?;
+        let guards = self.take(attempts).await?;
         let Some(mut probe) = probe.flatten() else {
             return Ok(Some(guards));
         };
-        let (timeout, rtt) = (
-            self.call_for(queue).node_timeout(),
-            clock::now().saturating_since(self.limits.started),
-        );
+        let timeout = self.call_for(queue).node_timeout();
+        let rtt = clock::now().saturating_since(self.limits.started);
         // The probe may need a new connection, but its node may also be the one replica that hangs.
         let limit = clock::now() + (timeout / 10 + CONNECT_ROUND_TRIPS * rtt).min(timeout);
         let limit = self.limits.deadline.map_or(limit, |end| end.min(limit));
@@ -79,52 +99,47 @@ impl AcquirePermitCall {
         Ok((!has_queue || self.is_out_of_time()).then_some(guards))
     }
 
-    /// Makes an attempt, and repeats it while that is likely to succeed.
-    pub(super) async fn take_free(&self, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
+    /// Takes permits for this call alone.
+    pub(super) async fn take(&self, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
+        let taken = self.take_free(attempts, &mut self.clone()).await?;
+        taken.map_err(|refused| refused.failed.error)
+    }
+
+    /// Makes an attempt through `taker`, and repeats it while that is likely to succeed.
+    pub(super) async fn take_free<T: Taker>(
+        &self,
+        attempts: &mut u32,
+        taker: &mut T,
+    ) -> Attempted<T::Taken> {
         let call = self.call_for(&self.semaphore);
         let mut restarts = Restarts::new(self.limits, call.restart_deadline());
-        let (mut picks, mut free, mut before) = (Picks::default(), Vec::new(), None);
-        let mut next = Cow::Borrowed(self);
+        let mut picks = Picks::default();
+        let mut last = taker.try_once(self.limits, &[]).await?;
         *attempts += 1;
-        loop {
-            let view_nodes = self.each.leases.nodes();
-            let limit = self.limit(&view_nodes)?;
-            let numbers = pick(&free, rand::random_range(0..limit), limit).take(self.weight.into());
-            let mut refused = match next.attempt(&view_nodes, limit, numbers.collect()).await {
-                Ok(guards) => return Ok(guards),
-                Err(refused) => refused,
-            };
-            free.clone_from(&refused.free);
-            // If the deadline cut the attempt short, the previous error is more informative.
-            if let Some(error) = before
-                .take()
-                .filter(|_| refused.failed.is_less_specific(&self.limits))
-            {
-                refused.failed.error = error;
-            }
-            if !restarts
-                .is_due(&mut refused.failed, self.is_out_of_time())
-                .await?
-            {
+        while let Err(refused) = &mut last {
+            let is_last = self.is_out_of_time();
+            if !restarts.is_due(&mut refused.failed, is_last).await? {
                 // Callers that keep colliding are better served together, in the lane.
-                let prefers_lane =
-                    *attempts > 1 && self.limits.deadline.is_some() && !self.is_out_of_time();
+                let prefers_lane = *attempts > 1 && self.limits.deadline.is_some() && !is_last;
                 if prefers_lane
                     || clock::now() >= restarts.retry_until()
-                    || !picks.is_due(&call, self.weight, &refused).await
+                    || !picks.is_due(&call, refused).await
                 {
-                    return Err(refused.failed.error);
+                    break;
                 }
                 *attempts += 1;
             }
-            before = Some(refused.failed.error);
-            next.to_mut().limits = restarts.next_limits();
+            let before = refused.failed.error.clone();
+            let free = std::mem::take(&mut refused.free);
+            last = taker.try_once(restarts.next_limits(), &free).await?;
+            // If the deadline cut the attempt short, the previous error is more informative.
+            if let Err(refused) = &mut last
+                && refused.failed.is_less_specific(&self.limits)
+            {
+                refused.failed.error = before;
+            }
         }
-    }
-
-    /// Returns the router's `wait`, or the default if that is longer.
-    pub(super) fn usual_wait(&self) -> Duration {
-        self.each.leases.defaults.wait.max(DEFAULT_WAIT)
+        Ok(last)
     }
 
     /// Returns a copy of the call that starts now, and whose attempts are not cut short.
@@ -190,21 +205,19 @@ impl AcquirePermitCall {
     pub(super) async fn attempt(
         &self,
         view_nodes: &Arc<ViewNodes>,
+        limits: Limits,
         limit: u16,
         numbers: Vec<u16>,
     ) -> Result<Vec<Guard>, Refused> {
-        let (placement, first, weight) = (
-            view_nodes.view.place(&self.semaphore),
-            numbers[0],
-            self.weight,
-        );
+        let placement = view_nodes.view.place(&self.semaphore);
+        let first = numbers[0];
         let choice = |first, weight| PermitChoice {
             limit,
             first,
             weight,
         };
         let choices: Vec<_> = match PermitAttempt::permit(&placement, first) {
-            Permit::Any => vec![(Permit::Any, choice(first, weight))],
+            Permit::Any => vec![(Permit::Any, choice(first, self.weight))],
             Permit::Number(_) => {
                 let one = |number| (Permit::Number(number), choice(number, 1));
                 numbers.into_iter().map(one).collect()
@@ -212,7 +225,7 @@ impl AcquirePermitCall {
         };
         let asked = choices.into_iter().map(|(permit, choice)| {
             let key = self.semaphore.permit(permit);
-            self.ask(Arc::clone(view_nodes), key, choice)
+            self.ask(Arc::clone(view_nodes), limits, key, choice)
         });
         let (mut guards, mut obstacle) = (Vec::new(), None);
         for answer in join_all(asked).await {
@@ -254,10 +267,12 @@ impl AcquirePermitCall {
     async fn ask(
         &self,
         view_nodes: Arc<ViewNodes>,
+        limits: Limits,
         key: Key,
         choice: PermitChoice,
     ) -> Result<Vec<Guard>, Refused> {
-        let (acquire_call, now) = (self.call_for(&key), clock::now());
+        let (mut acquire_call, now) = (self.call_for(&key), clock::now());
+        acquire_call.limits = limits;
         let is_on_other_runtime = self.each.leases.lifecycle().is_on_other_runtime();
         let answer_by = acquire_call.answer_by(is_on_other_runtime, now);
         let lease = acquire_call.candidate(view_nodes, false, now);
@@ -268,6 +283,7 @@ impl AcquirePermitCall {
         let refused = |failed, free| Refused {
             failed,
             free,
+            needed: self.weight,
             is_partial: false,
         };
         match attempt.by(by).await {

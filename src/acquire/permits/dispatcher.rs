@@ -13,9 +13,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
 use crate::acquire::fifo::{self, PermitCallers, Waiter};
-use crate::acquire::permits::call::{Picks, Refused, pick};
+use crate::acquire::permits::call::{Attempted, Refused, Taker, pick};
 use crate::acquire::permits::lane::{Batch, Lane, OpenLane};
-use crate::acquire::restart::Restarts;
+use crate::acquire::retry::Limits;
 use crate::acquire::wait::{Conflict, KeysWatch, RetryPacer};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
@@ -24,8 +24,8 @@ use crate::node::WatchEvent;
 use crate::node::wait_queue::{Join, WaitQueues};
 use crate::proto::backoff::Backoff;
 use crate::proto::lease::{Key, Permit};
-use crate::proto::node::wait_queue::{PermitDemand, WaiterProfile};
-use crate::proto::operation::waiting::{Claim, Drain, head_timeout};
+use crate::proto::node::wait_queue::{PermitDemand, WaiterProfile, head_timeout};
+use crate::proto::operation::passing::Claim;
 use crate::proto::time::Instant;
 
 /// The maximum number of permits that a caller of one permit watches.
@@ -34,9 +34,9 @@ const MAX_WATCHED_PERMITS: u16 = 64;
 /// How often the first waiter of a larger semaphore tries without a notification.
 const UNWATCHED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The most attempts in the first batch of a turn. A single node reports its free permits only with a
-/// refusal, so the batches grow until one is refused.
-const FIRST_BATCH: usize = 4;
+/// The attempts in a batch, for each permit that its turn has had and one more. A single node reports its
+/// free permits only with a refusal, so the batches grow until one is refused.
+const BATCH_GROWTH: usize = 4;
 
 /// The most attempts in flight.
 const MAX_BATCH: usize = 256;
@@ -47,7 +47,7 @@ const ANY_WEIGHT: u16 = u16::MAX;
 /// Starts the dispatcher of a new lane. It ends with the last caller, or when the router is closed.
 pub(super) fn spawn(open: OpenLane) {
     let leases = Arc::clone(&open.lane.unit.each.leases);
-    leases.executor.clone().spawn(async move {
+    leases.executor.clone().spawn_for_caller(async move {
         // In this order, so that a shutdown waits for the release of uncollected grants.
         let (_active, open) = (leases.active_calls.enter(), open);
         tokio::select! {
@@ -64,10 +64,10 @@ fn serve(open: &OpenLane, below: u16) -> BoxFuture<'_, ()> {
     Box::pin(async move {
         let (lane, queue) = (&*open.lane, open.lane.unit.queue());
         loop {
-            lane.until_first_weight(below, |it| it.is_some()).await;
+            lane.until(|| lane.first_weight(below).is_some()).await;
             tokio::select! {
                 biased;
-                () = lane.until_first_weight(below, |it| it.is_none()) => {}
+                () = lane.until(|| lane.first_weight(below).is_none()) => {}
                 ended = Dispatcher::new(open, &queue, below).run() => if let Err(error) = ended {
                     lane.fail_each(|_| Some(error.clone()));
                 }
@@ -115,15 +115,11 @@ impl<'a> Dispatcher<'a> {
 
     /// Takes turns until no caller is left, or an error that waiting cannot cure.
     async fn run(mut self) -> Result<(), Error> {
-        let is_exhausted = self.lane.obstacle().is_some_and(|it| it.is_contention());
-        let (mut join, mut previous) = (
-            if is_exhausted {
-                Join::Always
-            } else {
-                Join::IfNotEmpty
-            },
-            None,
-        );
+        let mut join = match self.lane.obstacle() {
+            Some(error) if error.is_contention() => Join::Always,
+            _ => Join::IfNotEmpty,
+        };
+        let mut previous = None;
         loop {
             self.view_nodes = self.lane.unit.each.leases.nodes();
             self.limit = self.lane.unit.limit(&self.view_nodes)?;
@@ -143,13 +139,16 @@ impl<'a> Dispatcher<'a> {
                 waiter.take_place(&self.view_nodes, join).await;
             }
             drop(previous.take());
-            let (open, from) = (self.open, clock::now() + head_timeout(self.profile()));
+            let open = self.open;
+            let from = clock::now() + head_timeout(self.profile());
             let smaller_calls = async {
                 // Most turns end before they could pass, unless one of them is about to give up.
-                let mut most_urgent = open.lane.most_urgent.subscribe();
-                let is_urgent = most_urgent
-                    .wait_for(|it| it.deadline.is_some_and(|end| end <= from + it.node_timeout));
-                clock::within(Some(from), async { drop(is_urgent.await) }).await;
+                let is_urgent = || {
+                    let call = open.lane.most_urgent(weight);
+                    call.deadline
+                        .is_some_and(|it| it <= from + call.node_timeout)
+                };
+                clock::within(Some(from), open.lane.until(is_urgent)).await;
                 serve(open, weight).await;
             };
             tokio::select! {
@@ -165,13 +164,9 @@ impl<'a> Dispatcher<'a> {
     fn may_have_rivals(&self) -> bool {
         // The answer serves the next batch.
         fifo::probe_semaphore(&self.view_nodes, self.queue);
+        let local_queues = &self.open.semaphores.local_queues;
         fifo::may_have_waiters(&self.view_nodes, self.queue, false)
-            || self
-                .open
-                .semaphores
-                .local_queues
-                .may_have_waiters(self.queue, false)
-                == Some(true)
+            || local_queues.may_have_waiters(self.queue, false) == Some(true)
     }
 
     fn profile(&self) -> WaiterProfile {
@@ -190,33 +185,27 @@ impl<'a> Dispatcher<'a> {
 
     /// Returns a waiter that has no place yet.
     fn waiter(&self) -> Waiter<'a> {
-        let (semaphore, limit) = (self.lane.unit.semaphore.clone(), self.limit);
+        let Self {
+            lane, below, limit, ..
+        } = *self;
+        let semaphores = &self.open.semaphores;
         let count = if self.weight > 1 {
             limit
         } else {
             MAX_WATCHED_PERMITS
         };
         let numbers = pick(&[], rand::random_range(0..limit), limit).take(count.into());
-        let history = Arc::clone(&self.open.semaphores.history);
-        let wait = self.lane.unit.usual_wait();
+        let permits = numbers.map(|it| lane.unit.semaphore.permit(Permit::Number(it)));
         let callers = PermitCallers {
-            watched: numbers
-                .map(|it| semaphore.permit(Permit::Number(it)))
-                .collect(),
-            most_urgent: self.lane.most_urgent.subscribe(),
-            drain: Box::new(move |head| Drain {
-                since: history.first_seen(head),
-                hold: history.longest_hold(&semaphore),
-                is_holding: history.is_holding(&semaphore),
-                wait,
-            }),
-            local_queues: Arc::clone(&self.open.semaphores.local_queues) as _,
+            watched: permits.collect(),
+            most_urgent: Box::new(move || lane.most_urgent(below)),
+            changed: &lane.changed,
+            drain: Box::new(|head| semaphores.history.drain(&lane.unit.semaphore, head)),
+            local_queues: Arc::clone(&semaphores.local_queues) as _,
         };
-        let (times, life) = (
-            *callers.most_urgent.borrow(),
-            self.lane.unit.each.leases.lifecycle(),
-        );
-        Waiter::new(self.queue, times, life, Some(self.profile()), Weak::new()).for_permits(callers)
+        let life = lane.unit.each.leases.lifecycle();
+        let call = lane.most_urgent(below);
+        Waiter::new(self.queue, call, life, Some(self.profile()), Weak::new()).for_permits(callers)
     }
 
     /// Records why the callers wait. `None` stands for other holders.
@@ -246,11 +235,14 @@ impl<'a> Dispatcher<'a> {
 
     /// Waits for permits, and takes as many as are free. Returns how to queue for the next turn.
     async fn take_turn(&mut self, waiter: &mut Waiter<'a>) -> Result<Join, Error> {
-        let (mut pacer, mut turnover, mut watched_since) = (RetryPacer::default(), None, None);
-        let (lane, below, weight) = (self.lane, self.below, Some(self.weight));
+        let Self { lane, below, .. } = *self;
+        let weight = Some(self.weight);
+        let mut pacer = RetryPacer::default();
+        let (mut turnover, mut watched_since) = (None, None);
         self.wait_in_queue(waiter).await;
         loop {
-            let (served, Some(Refused { mut failed, .. })) = self.take_free(waiter).await? else {
+            let (served, Some(Refused { mut failed, .. })) = self.serve_batches(waiter).await?
+            else {
                 return Ok(Join::IfNotEmpty);
             };
             let conflict = &mut failed.conflict;
@@ -291,7 +283,7 @@ impl<'a> Dispatcher<'a> {
                 }
                 watched_since = tokio::select! {
                     since = self.collect(waiter, &mut turnover, conflict) => since,
-                    () = lane.until_first_weight(below, |it| it != weight) => None,
+                    () = lane.until(|| lane.first_weight(below) != weight) => None,
                 };
             }
             // The head may have made a claim since the position was read.
@@ -345,40 +337,19 @@ impl<'a> Dispatcher<'a> {
         (event != WatchEvent::Lost).then_some(since)
     }
 
-    /// Sends batches until one is refused, or the turn is used up. Returns how many permits were granted.
-    async fn take_free(
+    /// Returns how many permits were granted, and the refusal that has ended the batches, if any.
+    async fn serve_batches(
         &mut self,
-        waiter: &mut Waiter<'_>,
+        waiter: &mut Waiter<'a>,
     ) -> Result<(usize, Option<Refused>), Error> {
         let unit = self.lane.unit.without_deadline();
-        let call = unit.call_for(self.queue);
-        let mut restarts = Restarts::new(call.limits, call.restart_deadline());
-        let (mut served, mut picks) = (0, Picks::default());
-        let refused = loop {
-            tokio::task::coop::consume_budget().await;
-            unit.each.leases.lifecycle().check()?;
-            let first = self.lane.first_weight(self.below);
-            // In a newer view, the queue may be on another node.
-            if self.view_nodes.newest().is_some() || first.is_none_or(|it| it > self.limit) {
-                break None;
-            }
-            let (granted, refused) = self.send(self.next_batch(served)).await;
-            served += granted;
-            self.report(waiter, refused.as_ref().map(|it| it.failed.error.clone()));
-            if let Some(mut refused) = refused {
-                let weight = self.lane.first_weight(self.below).unwrap_or(1);
-                if !(restarts.is_due(&mut refused.failed, false).await?
-                    || picks.is_due(&call, weight, &refused).await)
-                {
-                    break Some(refused);
-                }
-            }
-            let is_out_of_turn =
-                || waiter.is_behind() || !waiter.has_place() && self.may_have_rivals();
-            if served >= self.limit.into() || served > 0 && is_out_of_turn() {
-                break None;
-            }
+        let mut turn = Turn {
+            dispatcher: self,
+            waiter,
+            served: 0,
         };
+        let refused = unit.take_free(&mut 0, &mut turn).await?.err();
+        let served = turn.served;
         if served > 0 {
             self.claim = Claim::default();
             waiter.on_granted();
@@ -388,33 +359,6 @@ impl<'a> Dispatcher<'a> {
 
     fn is_quorum(&self) -> bool {
         self.view_nodes.view.place(self.queue).nodes().len() > 1
-    }
-
-    /// Chooses the callers of the next batch, after this turn has had `served` permits.
-    fn next_batch(&self, served: usize) -> Batch<'a> {
-        // Q4: each unanswered attempt costs the server a search for its permits.
-        let is_outage = self.lane.obstacle().is_some_and(|it| !it.is_contention());
-        let max_calls = if is_outage {
-            1
-        } else {
-            (FIRST_BATCH + 4 * served).min(MAX_BATCH)
-        };
-        let (is_quorum, limit) = (self.is_quorum(), usize::from(self.limit));
-        let (mut calls, mut total, mut min_weight) = (0, 0, 1);
-        self.lane.start_batch(self.below, |weight, attempts| {
-            // Q3: a quorum gets one call beyond its free permits, whose refusal lists those that are left.
-            let has_room = if is_quorum {
-                calls < 2 || total <= self.free.len()
-            } else {
-                total + usize::from(weight) <= limit
-            };
-            // Smaller calls would take the permits that the first one has been waiting for.
-            if calls == 0 && served == 0 && attempts > 0 && self.free.len() < weight.into() {
-                min_weight = weight;
-            }
-            (calls, total) = (calls + 1, total + usize::from(weight));
-            has_room && calls <= max_calls && (min_weight..=self.limit).contains(&weight)
-        })
     }
 
     /// Makes one attempt for each call. Returns the number of granted permits, and the last refusal.
@@ -432,7 +376,8 @@ impl<'a> Dispatcher<'a> {
             // A call beyond the free permits repeats the first choice.
             let start = if next + weight <= available { next } else { 0 };
             next += weight;
-            let attempt = call.attempt(view_nodes, limit, numbers[start..start + weight].to_vec());
+            let numbers = numbers[start..start + weight].to_vec();
+            let attempt = call.attempt(view_nodes, call.limits, limit, numbers);
             attempts.push(async move { (index, call, attempt.await) });
         }
         let (mut granted, mut last) = (0, None);
@@ -463,3 +408,98 @@ impl<'a> Dispatcher<'a> {
         (granted, refused)
     }
 }
+
+/// A dispatcher that may take permits.
+struct Turn<'t, 'a> {
+    dispatcher: &'t mut Dispatcher<'a>,
+    waiter: &'t Waiter<'a>,
+    /// The permits that it has had.
+    served: usize,
+}
+
+impl Taker for Turn<'_, '_> {
+    type Taken = ();
+
+    /// Sends batches until one is refused, or the turn is used up.
+    async fn try_once(&mut self, _: Limits, _: &[u16]) -> Attempted<()> {
+        let Self {
+            dispatcher,
+            waiter,
+            served,
+        } = self;
+        let Dispatcher {
+            lane, below, limit, ..
+        } = **dispatcher;
+        loop {
+            tokio::task::coop::consume_budget().await;
+            lane.unit.each.leases.lifecycle().check()?;
+            let is_out_of_turn =
+                || waiter.is_behind() || !waiter.has_place() && dispatcher.may_have_rivals();
+            // In a newer view, the queue may be on another node.
+            if dispatcher.view_nodes.newest().is_some()
+                || lane.first_weight(below).is_none_or(|it| it > limit)
+                || *served >= limit.into()
+                || *served > 0 && is_out_of_turn()
+            {
+                return Ok(Ok(()));
+            }
+            let room = Room {
+                limit,
+                free: dispatcher.free.len(),
+                served: *served,
+                is_quorum: dispatcher.is_quorum(),
+                is_outage: lane.obstacle().is_some_and(|it| !it.is_contention()),
+            };
+            let (granted, refused) = dispatcher.send(lane.start_batch(below, room.admit())).await;
+            *served += granted;
+            dispatcher.report(waiter, refused.as_ref().map(|it| it.failed.error.clone()));
+            if let Some(mut refused) = refused {
+                refused.needed = lane.first_weight(below).unwrap_or(1);
+                return Ok(Err(refused));
+            }
+        }
+    }
+}
+
+/// What decides the size of a batch.
+#[derive(Clone, Copy)]
+struct Room {
+    limit: u16,
+    /// The free permits according to the last batch.
+    free: usize,
+    /// The permits that the turn has had.
+    served: usize,
+    is_quorum: bool,
+    is_outage: bool,
+}
+
+impl Room {
+    /// Returns a function that tells, for the weight and the earlier attempts of each caller in turn,
+    /// whether that caller fits into the batch.
+    fn admit(self) -> impl FnMut(u16, u32) -> bool {
+        // Q4: each unanswered attempt costs the server a search for its permits.
+        let max_calls = if self.is_outage {
+            1
+        } else {
+            (BATCH_GROWTH * (self.served + 1)).min(MAX_BATCH)
+        };
+        let (mut calls, mut total, mut min_weight) = (0, 0, 1);
+        move |weight, attempts| {
+            // Q3: a quorum gets one call beyond its free permits, whose refusal lists those that are left.
+            let has_room = if self.is_quorum {
+                calls <= 1 || total <= self.free
+            } else {
+                total + usize::from(weight) <= self.limit.into()
+            };
+            // Smaller calls would take the permits that the first one has been waiting for.
+            if calls == 0 && self.served == 0 && attempts > 0 && self.free < weight.into() {
+                min_weight = weight;
+            }
+            (calls, total) = (calls + 1, total + usize::from(weight));
+            has_room && calls <= max_calls && (min_weight..=self.limit).contains(&weight)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

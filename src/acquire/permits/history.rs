@@ -10,18 +10,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::clock;
 use crate::proto::lease::Key;
 use crate::proto::node::wait_queue::WaiterId;
+use crate::proto::operation::passing::{Drain, Holds};
 use crate::proto::time::Instant;
 use crate::runtime::fork::ProcessOrigin;
 use crate::runtime::shrink::shrink_if_sparse;
 
-/// Beyond this many semaphores, those that are not in use are forgotten even if their holds are recent.
-const MAX_IDLE_SEMAPHORES: usize = 1_024;
-
-/// A hold counts as recent for this many times its length.
-const RECENT_HOLDS: u32 = 3;
-
-/// The most large calls that are remembered. A forgotten one is waited for again.
-const MAX_HEADS: usize = 256;
+/// The most idle semaphores, and the most large calls, that are remembered.
+const MAX_REMEMBERED: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct History {
@@ -32,26 +27,14 @@ pub(super) struct History {
     heads: Mutex<VecDeque<(WaiterId, Instant)>>,
 }
 
-/// The holds of one semaphore.
-#[derive(Default)]
-struct Holds {
-    running: u32,
-    finished: u32,
-    longest: Duration,
-    /// When a hold of about that length last ended.
-    ended_at: Instant,
-}
-
 impl History {
-    /// Starts to time a hold. One that exceeds `max` is ignored, because no caller would wait it out.
-    pub(super) fn start_hold(self: &Arc<Self>, semaphore: &Key, max: Duration) -> HoldTimer {
-        let (hash, since, mut holds) = (
-            xxh3_64(semaphore.as_bytes()),
-            clock::now(),
-            self.holds.lock(),
-        );
+    /// Starts to time the hold of a call that could `wait` so long.
+    pub(super) fn start_hold(self: &Arc<Self>, semaphore: &Key, wait: Duration) -> HoldTimer {
+        let hash = xxh3_64(semaphore.as_bytes());
+        let since = clock::now();
+        let mut holds = self.holds.lock();
         if holds.len() == holds.capacity() && !holds.contains_key(&hash) {
-            holds.retain(|_, it| it.running > 0 || it.is_recent(since));
+            holds.retain(|_, it| it.running > 0 || !it.longest(since).is_zero());
             // The next sweep comes after as many new semaphores.
             let kept = holds.len();
             holds.reserve(kept);
@@ -61,62 +44,32 @@ impl History {
             history: Arc::clone(self),
             hash,
             since,
-            max,
+            wait,
         }
     }
 
-    /// Returns zero if no recent hold is known.
-    pub(super) fn longest_hold(&self, semaphore: &Key) -> Duration {
-        let holds = self.holds.lock();
-        let holds = holds.get(&xxh3_64(semaphore.as_bytes()));
-        holds
-            .filter(|it| it.is_recent(clock::now()))
-            .map_or(Duration::ZERO, Holds::estimate)
+    /// Returns what is known about the drain of `semaphore` for the large call `head`.
+    pub(super) fn drain(&self, semaphore: &Key, head: WaiterId) -> Drain {
+        let hash = xxh3_64(semaphore.as_bytes());
+        let holds = self.holds.lock().get(&hash).copied().unwrap_or_default();
+        Drain {
+            since: self.first_seen(head),
+            hold: holds.longest(clock::now()),
+            is_holding: holds.running > 0,
+        }
     }
 
-    pub(super) fn is_holding(&self, semaphore: &Key) -> bool {
-        let holds = self.holds.lock();
-        holds
-            .get(&xxh3_64(semaphore.as_bytes()))
-            .is_some_and(|it| it.running > 0)
-    }
-
-    pub(super) fn first_seen(&self, head: WaiterId) -> Instant {
-        let (mut heads, now) = (self.heads.lock(), clock::now());
+    fn first_seen(&self, head: WaiterId) -> Instant {
+        let mut heads = self.heads.lock();
         if let Some(&(_, since)) = heads.iter().rfind(|(id, _)| *id == head) {
             return since;
         }
-        if heads.len() == MAX_HEADS {
+        if heads.len() == MAX_REMEMBERED {
             heads.pop_front();
         }
+        let now = clock::now();
         heads.push_back((head, now));
         now
-    }
-}
-
-impl Holds {
-    /// The shortest holds end first, so the longest so far says little while most are still running.
-    fn estimate(&self) -> Duration {
-        let allowance = self.longest.saturating_mul(self.running) / self.finished.max(1);
-        self.longest.saturating_add(allowance)
-    }
-
-    fn is_recent(&self, now: Instant) -> bool {
-        now < self.ended_at + self.estimate().saturating_mul(RECENT_HOLDS)
-    }
-
-    fn finish(&mut self, length: Duration, max: Duration, now: Instant) {
-        if length <= max {
-            if !self.is_recent(now) || length > self.longest {
-                (self.longest, self.ended_at) = (length, now);
-            } else if 2 * length > self.longest {
-                self.ended_at = now;
-            }
-        }
-        (self.running, self.finished) = (
-            self.running.saturating_sub(1),
-            self.finished.saturating_add(1),
-        );
     }
 }
 
@@ -125,7 +78,7 @@ pub(super) struct HoldTimer {
     history: Arc<History>,
     hash: u64,
     since: Instant,
-    max: Duration,
+    wait: Duration,
 }
 
 impl Drop for HoldTimer {
@@ -134,12 +87,11 @@ impl Drop for HoldTimer {
         if self.history.origin.is_forked_child() {
             return;
         }
-        let (mut all, now) = (self.history.holds.lock(), clock::now());
-        let Some(holds) = all.get_mut(&self.hash) else {
-            return;
-        };
-        holds.finish(now.saturating_since(self.since), self.max, now);
-        if holds.running == 0 && all.len() > MAX_IDLE_SEMAPHORES {
+        let now = clock::now();
+        let mut all = self.history.holds.lock();
+        let holds = all.entry(self.hash).or_default();
+        holds.on_end(now.saturating_since(self.since), self.wait, now);
+        if holds.running == 0 && all.len() > MAX_REMEMBERED {
             all.remove(&self.hash);
             shrink_if_sparse(&mut all);
         }

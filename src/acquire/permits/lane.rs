@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::runtime;
+use tokio::sync::{Notify, oneshot};
 
 use crate::acquire::permits::call::AcquirePermitCall;
 use crate::acquire::permits::history::History;
@@ -33,9 +34,18 @@ use crate::runtime::shrink::shrink_if_sparse;
 #[derive(Default)]
 pub(crate) struct Semaphores {
     /// Each lane here has a dispatcher.
-    lanes: Mutex<HashMap<Key, Arc<Lane>>>,
+    lanes: Mutex<HashMap<LaneId, Arc<Lane>>>,
     pub(super) history: Arc<History>,
     pub(super) local_queues: Arc<MemoryQueues>,
+}
+
+/// A semaphore, and the runtime of its callers if their dispatcher runs there. Each such runtime has its own
+/// lane, so that none depends on another one.
+type LaneId = (Key, Option<runtime::Id>);
+
+fn lane_id(call: &AcquirePermitCall) -> LaneId {
+    let runtime = call.each.leases.executor.caller_runtime();
+    (call.semaphore.clone(), runtime.map(|it| it.id()))
 }
 
 /// When a call started, and a serial number.
@@ -44,9 +54,10 @@ type CallerId = (Instant, u64);
 pub(super) struct Lane {
     /// A call for one permit of the lane's semaphore.
     pub(super) unit: AcquirePermitCall,
-    pub(super) most_urgent: watch::Sender<CallTimes>,
+    id: LaneId,
     state: Mutex<State>,
-    changed: Notify,
+    /// Notified when a caller comes or goes.
+    pub(super) changed: Notify,
 }
 
 #[derive(Default)]
@@ -75,11 +86,10 @@ struct Waiting {
 }
 
 impl Semaphores {
-    pub(super) fn has_waiters(&self, semaphore: &Key) -> bool {
-        self.lanes
-            .lock()
-            .get(semaphore)
-            .is_some_and(|lane| !lane.state.lock().waiting.is_empty())
+    pub(super) fn has_waiters(&self, call: &AcquirePermitCall) -> bool {
+        let lanes = self.lanes.lock();
+        let lane = lanes.get(&lane_id(call));
+        lane.is_some_and(|it| !it.state.lock().waiting.is_empty())
     }
 
     /// Adds `call` to its lane, after its own attempt has met `refusal` and it has failed to collect
@@ -92,14 +102,14 @@ impl Semaphores {
         spawn: fn(OpenLane),
     ) -> Caller<'a> {
         let (mut lanes, mut is_new) = (self.lanes.lock(), false);
-        let lane = lanes.entry(call.semaphore.clone()).or_insert_with(|| {
+        let lane = lanes.entry(lane_id(call)).or_insert_with_key(|id| {
             is_new = true;
             Arc::new(Lane {
                 unit: AcquirePermitCall {
                     weight: 1,
                     ..call.clone()
                 },
-                most_urgent: watch::Sender::default(),
+                id: id.clone(),
                 state: Mutex::default(),
                 changed: Notify::new(),
             })
@@ -136,14 +146,8 @@ impl OpenLane {
             if self.close_if(|state| state.waiting.is_empty() && state.grants.is_empty()) {
                 return;
             }
-            let next = self
-                .lane
-                .state
-                .lock()
-                .grants
-                .iter()
-                .map(|(&id, &(_, due))| (due, id))
-                .min();
+            let due = |(&id, grant): (&CallerId, &(_, Instant))| (grant.1, id);
+            let next = self.lane.state.lock().grants.iter().map(due).min();
             if clock::within(next.map(|it| it.0), changed).await.is_none() {
                 let uncollected =
                     next.and_then(|(_, id)| self.lane.state.lock().grants.remove(&id));
@@ -153,14 +157,11 @@ impl OpenLane {
     }
 
     fn close_if(&self, is_due: fn(&State) -> bool) -> bool {
-        let (mut lanes, semaphore) = (self.semaphores.lanes.lock(), &self.lane.unit.semaphore);
+        let mut lanes = self.semaphores.lanes.lock();
         let is_due = is_due(&self.lane.state.lock());
-        if is_due
-            && lanes
-                .get(semaphore)
-                .is_some_and(|it| Arc::ptr_eq(it, &self.lane))
-        {
-            lanes.remove(semaphore);
+        let listed = lanes.get(&self.lane.id);
+        if is_due && listed.is_some_and(|it| Arc::ptr_eq(it, &self.lane)) {
+            lanes.remove(&self.lane.id);
             shrink_if_sparse(&mut lanes);
         }
         is_due
@@ -198,7 +199,7 @@ impl Lane {
         }
         state.deadlines.insert((waiting.gives_up_at, id));
         state.waiting.insert(id, waiting);
-        self.publish(&state);
+        self.changed.notify_waiters();
         Caller {
             lane: Arc::clone(self),
             call,
@@ -214,40 +215,30 @@ impl Lane {
         };
         state.deadlines.remove(&(waiting.gives_up_at, id));
         let _ = waiting.done.send((waiting.attempts, result));
-        self.publish(state);
-    }
-
-    fn publish(&self, state: &State) {
-        if let Some(times) = state
-            .deadlines
-            .first()
-            .map(|(_, id)| state.waiting[id].times)
-        {
-            self.most_urgent
-                .send_if_modified(|it| std::mem::replace(it, times) != times);
-        }
         self.changed.notify_waiters();
     }
 
     /// Returns the weight of the first caller that needs fewer than `below` permits.
     pub(super) fn first_weight(&self, below: u16) -> Option<u16> {
-        self.state
-            .lock()
-            .waiting
-            .values()
-            .map(|it| it.call.weight)
-            .find(|&it| it < below)
+        let state = self.state.lock();
+        let mut weights = state.waiting.values().map(|it| it.call.weight);
+        weights.find(|&it| it < below)
     }
 
-    /// Completes when `is_due` accepts [`Self::first_weight`].
-    pub(super) async fn until_first_weight(
-        &self,
-        below: u16,
-        is_due: impl Fn(Option<u16>) -> bool,
-    ) {
+    /// Returns the times of the caller that gives up next, among those that need fewer than `below` permits.
+    pub(super) fn most_urgent(&self, below: u16) -> CallTimes {
+        let state = self.state.lock();
+        let in_time = state.deadlines.range((clock::now(), CallerId::default())..);
+        let mut callers = in_time.map(|(_, id)| &state.waiting[id]);
+        let caller = callers.find(|it| it.call.weight < below);
+        caller.map(|it| it.times).unwrap_or_default()
+    }
+
+    /// Completes when the callers are such that `is_due` returns true.
+    pub(super) async fn until(&self, is_due: impl Fn() -> bool) {
         loop {
             let changed = self.changed.notified();
-            if is_due(self.first_weight(below)) {
+            if is_due() {
                 return;
             }
             changed.await;
@@ -357,10 +348,8 @@ impl Caller<'_> {
     /// Waits for permits until the call's deadline, and adds the dispatcher's attempts to `attempts`.
     /// Returns `None` if the grant was released before this future was polled.
     pub(super) async fn wait(mut self, attempts: &mut u32) -> Result<Option<Vec<Guard>>, Error> {
-        let (limits, _waiting) = (
-            self.call.limits,
-            self.call.each.leases.counters().waiting.enter(),
-        );
+        let limits = self.call.limits;
+        let _waiting = self.call.each.leases.counters().waiting.enter();
         let mut done = clock::within(limits.deadline, &mut self.done).await;
         // However short its wait is, a call gets the time for one reply.
         if done.is_none() && (self.lane.obstacle().is_none() || self.lane.state.lock().batches > 0)

@@ -20,17 +20,21 @@ use crate::clock;
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::tracking::session::TrackingConnection;
 use crate::node::redis::tracking::tracker::REPLY_TIMEOUT;
+use crate::proto::backoff::Backoff;
 use crate::proto::node::message::NodeError;
 
 pub(crate) use self::tracker::Tracker;
 
 impl Tracker {
-    /// Runs until the tracker is closed, connecting or reconnecting when there is a command to
-    /// send.
+    /// Runs until the tracker is closed. Connects when there is a command to send, and after a failure:
+    /// until then the router would not see the server's queues, or receive recalls.
     pub(crate) async fn run(self: Arc<Self>) {
-        while self.is_wanted().await {
+        let mut failures = 0;
+        while self.is_wanted(failures).await {
+            failures = failures.saturating_add(1);
             let ended = match self.connect().await {
                 Ok(session) => {
+                    failures = 0;
                     self.state.lock().on_connect();
                     session.listen().await
                 }
@@ -63,16 +67,24 @@ impl Tracker {
         }
     }
 
-    /// Waits for a command to send. Returns false if the tracker is closed.
-    async fn is_wanted(&self) -> bool {
+    /// Waits for a command to send, or for the retry after this many failed connects. Returns false if the
+    /// tracker is closed.
+    async fn is_wanted(&self, failures: u32) -> bool {
+        let backoff = Backoff::RECONNECT.wait(failures, rand::random());
         loop {
-            {
+            let retry_at = {
                 let state = self.state.lock();
                 if state.is_closed || !state.unsent.is_empty() || !state.queues.outbox.is_empty() {
                     return !state.is_closed;
                 }
+                Some(state.unavailable_until + backoff).filter(|_| state.is_unreachable)
+            };
+            if clock::within(retry_at, self.changed.notified())
+                .await
+                .is_none()
+            {
+                return true;
             }
-            self.changed.notified().await;
         }
     }
 }

@@ -367,3 +367,61 @@ async fn a_caller_that_blocks_after_its_release_does_not_stall_the_next_holder()
     })
     .await;
 }
+
+/// The routers are connected elsewhere, because with `test-util` they would run all their tasks on the
+/// test's runtime.
+#[test]
+fn in_memory_a_release_reaches_its_waiter_without_another_thread() {
+    let elsewhere = tokio::runtime::Runtime::new().unwrap();
+    let settle = async || {
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+        }
+    };
+    let cases = [1, 3].map(|nodes| KINDS.map(|kind| [0, 1].map(|holder| (nodes, kind, holder))));
+    for (nodes, kind, holder) in cases.concat().concat().repeat(10) {
+        let cluster = Cluster::start(Arm::Memory, nodes);
+        let routers = [(); 2].map(|()| elsewhere.block_on(builder(&cluster).connect()).unwrap());
+        let mut test = tokio::runtime::Builder::new_current_thread();
+        test.enable_time().build().unwrap().block_on(async {
+            let held = kind.block(&routers[holder]).await;
+            let waiter = tokio::spawn(kind.lock(&routers[0], TEST_TIMEOUT));
+            settle().await;
+            assert!(!waiter.is_finished());
+            drop(held);
+            settle().await;
+            assert!(
+                waiter.is_finished(),
+                "{kind:?} on {nodes} nodes, held by router {holder}"
+            );
+        });
+    }
+}
+
+#[test]
+fn in_memory_an_idle_runtime_holds_up_no_caller_of_another() {
+    let elsewhere = tokio::runtime::Runtime::new().unwrap();
+    for kind in KINDS {
+        let cluster = Cluster::start(Arm::Memory, 1);
+        let router = elsewhere.block_on(builder(&cluster).connect()).unwrap();
+        let held = elsewhere.block_on(kind.block(&router));
+        let mut idle = tokio::runtime::Builder::new_current_thread();
+        let idle = idle.enable_time().build().unwrap();
+        assert!(
+            idle.block_on(async { kind.lock(&router, ms(10)).await })
+                .is_err()
+        );
+        elsewhere.block_on(async {
+            let waiter = tokio::spawn(kind.lock(&router, 6 * TEST_TIMEOUT));
+            eventually(TEST_TIMEOUT, "it waits", || router.stats().waiting > 0).await;
+            drop(held);
+            assert!(
+                timeout(TEST_TIMEOUT, waiter)
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .is_ok()
+            );
+        });
+    }
+}

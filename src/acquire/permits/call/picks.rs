@@ -12,20 +12,15 @@ const MAX_PICKS: u32 = 16;
 const MAX_UNCHANGED_PICKS: u32 = 3;
 
 #[derive(Default)]
-pub(in crate::acquire::permits) struct Picks {
+pub(super) struct Picks {
     count: u32,
     unchanged: u32,
     free: Vec<u16>,
 }
 
 impl Picks {
-    /// Returns true, possibly after a random delay, if another pick may get `weight` permits.
-    pub(in crate::acquire::permits) async fn is_due(
-        &mut self,
-        call: &AcquireCall<'_>,
-        weight: u16,
-        refused: &Refused,
-    ) -> bool {
+    /// Returns true, possibly after a random delay, if another pick may succeed.
+    pub(super) async fn is_due(&mut self, call: &AcquireCall<'_>, refused: &Refused) -> bool {
         self.count += 1;
         self.unchanged = if self.free == refused.free {
             self.unchanged + 1
@@ -44,6 +39,6 @@ impl Picks {
             let backoff = split_backoff(refused.failed.elapsed(), call.node_timeout());
             clock::sleep_until(clock::now() + backoff.wait(self.count, rand::random())).await;
         }
-        may_be_divided || refused.free.len() >= weight.into()
+        may_be_divided || refused.free.len() >= refused.needed.into()
     }
 }

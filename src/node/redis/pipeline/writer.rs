@@ -53,7 +53,7 @@ const ANSWER_TIME_MARGIN: u32 = 2;
 /// From this average batch size on, callers leave sending to the node's task, which first lets all
 /// runnable tasks add their requests. Smaller batches are sent directly, because waking the task
 /// would be most of their cost.
-const MIN_GATHERED_BATCH: f32 = MAX_BATCH as f32 / 2.0;
+const MIN_GATHERED_BATCH: f32 = MAX_BATCH as f32 / 4.0;
 
 /// The weight of one batch in the moving average of batch sizes.
 const SIZE_SMOOTHING: f32 = 1.0 / 8.0;

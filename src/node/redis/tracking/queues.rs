@@ -119,7 +119,7 @@ impl Queues {
     }
 
     /// Loads the script and subscribes, once per connection.
-    pub(super) fn set_up(&mut self) {
+    fn set_up(&mut self) {
         if !std::mem::replace(&mut self.is_set_up, true) {
             self.outbox
                 .extend([QueueCommand::LoadScript, QueueCommand::Subscribe]);

@@ -17,7 +17,8 @@ const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The subscription of a router to its own recalls.
 #[derive(Debug, Default)]
 pub(crate) struct Subscription {
-    sink: Option<Weak<dyn RecallSink>>,
+    /// Who has asked for recalls, on this connection or an earlier one.
+    subscriber: Option<(RecallId, Weak<dyn RecallSink>)>,
     stage: Stage,
     was_refused: bool,
 }
@@ -35,17 +36,28 @@ enum Stage {
 
 impl Subscription {
     /// Returns true if SUBSCRIBE must be sent now, and marks the subscription as requested.
-    pub(crate) fn begin(&mut self, sink: &Weak<dyn RecallSink>, now: Instant) -> bool {
+    pub(crate) fn begin(
+        &mut self,
+        owner: RecallId,
+        sink: &Weak<dyn RecallSink>,
+        now: Instant,
+    ) -> bool {
         let is_due = match self.stage {
             Stage::None => true,
             Stage::Refused(until) => now >= until,
             Stage::Asked | Stage::Live => false,
         };
         if is_due {
-            self.sink = Some(Weak::clone(sink));
+            self.subscriber = Some((owner, Weak::clone(sink)));
             self.stage = Stage::Asked;
         }
         is_due
+    }
+
+    /// Like [`Self::begin`], for the last subscriber. Returns its ID if SUBSCRIBE must be sent.
+    pub(crate) fn resume(&mut self, now: Instant) -> Option<RecallId> {
+        let (owner, sink) = self.subscriber.clone()?;
+        self.begin(owner, &sink, now).then_some(owner)
     }
 
     pub(crate) fn is_live(&self) -> bool {
@@ -73,7 +85,7 @@ impl Subscription {
 
     /// Returns the receiver of recalls.
     pub(crate) fn sink(&self) -> Option<Arc<dyn RecallSink>> {
-        self.sink.as_ref()?.upgrade()
+        self.subscriber.as_ref()?.1.upgrade()
     }
 }
 

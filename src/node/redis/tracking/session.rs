@@ -79,7 +79,8 @@ impl<'a> TrackingConnection<'a> {
             read: Vec::new(),
             asked: VecDeque::new(),
             opened_at,
-            idle_at: clock::now() + IDLE_TIMEOUT,
+            // Without a command, the connection only shows that the server answers again.
+            idle_at: opened_at,
             subscribed: None,
             is_writing: false,
         })

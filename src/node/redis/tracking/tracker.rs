@@ -66,7 +66,7 @@ pub(super) struct State {
     pub(super) recalls: Subscription,
     pub(super) queues: Queues,
     /// Whether the last connection, or the last attempt to connect, has failed.
-    is_unreachable: bool,
+    pub(super) is_unreachable: bool,
     /// A connection from before this time may lead to a replaced server.
     pub(super) replaced_at: Instant,
     /// Nothing can be watched before this time.
@@ -133,6 +133,9 @@ impl State {
         self.is_refusal_reported = false;
         self.is_unreachable = false;
         self.is_connected = true;
+        // I4: leases may have become idle while the last connection was up.
+        let owner = self.recalls.resume(clock::now());
+        self.unsent.extend(owner.map(TrackingCommand::Subscribe));
     }
 
     /// Forgets everything that depended on the connection.
@@ -291,7 +294,7 @@ impl Tracker {
         if state.recalls.is_live() {
             return true;
         }
-        if !state.is_unavailable() && state.recalls.begin(sink, clock::now()) {
+        if !state.is_unavailable() && state.recalls.begin(owner, sink, clock::now()) {
             state.unsent.push(TrackingCommand::Subscribe(owner));
             drop(state);
             self.changed.notify_one();
@@ -398,13 +401,8 @@ impl Flush for Tracker {
 impl WaitQueues for Tracker {
     fn register(&self, profile: WaiterProfile) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
         let mut state = self.state.lock();
-        if !state.can_queue() {
-            return None;
-        }
-        if state.is_unreachable {
-            // Waiters stay with the group's next node until this one has answered again.
-            drop(state);
-            self.update_queues(Queues::set_up);
+        // Waiters stay with the group's next node until this one has answered again.
+        if !state.can_queue() || state.is_unreachable {
             return None;
         }
         state.queues.register(profile)

@@ -1,0 +1,132 @@
+//! When smaller calls pass a call for several permits (U9, U10). No safety rule depends on this.
+//!
+//! Nobody knows how long a hold will last, so both sides go by what they have seen. A small call lets the
+//! permits *drain* for as long as its router's own holds last. If the large call is passed although the
+//! permits keep changing hands, it *claims* them for longer than that took.
+//!
+//! With holds of at most H, each turnover takes at most H. A claim fails only if it is shorter than H,
+//! and the next one is then four times as long. So the turnovers before the last one add up to less than
+//! 2/3 H, the last one takes H, and the drain after it another H. That is the promise of three holds.
+
+use std::time::Duration;
+
+use crate::node::wait_queue::{MAX_RACE_TIME, WaiterProfile, head_timeout};
+use crate::time::Instant;
+
+/// How long a call waits by default. Shorter waits count as this long, or a stream of impatient calls
+/// would starve every large one.
+pub const DEFAULT_WAIT: Duration = Duration::from_secs(15);
+
+/// The drain, as a multiple of the longest recent hold. Holds vary, and those of other routers are unknown.
+const HOLD_MARGIN: f64 = 1.5;
+
+/// A claim, as a multiple of the last turnover. The promise of three holds relies on it.
+const CLAIM_MARGIN: u32 = 2;
+
+/// A hold is remembered for this many times its length, which spans a promised wait.
+const RECENT_HOLDS: u32 = 3;
+
+/// One router's holds of one semaphore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Holds {
+    /// How many have not ended.
+    pub running: u32,
+    longest: Duration,
+    forgotten_at: Instant,
+}
+
+impl Holds {
+    /// Records the end of a hold. One that outlasts the `wait` of its own call is ignored: similar calls
+    /// could not wait it out.
+    pub fn on_end(&mut self, length: Duration, wait: Duration, now: Instant) {
+        self.running = self.running.saturating_sub(1);
+        let longest = self.longest(now);
+        // A hold that is nearly as long confirms the longest, which would otherwise be forgotten in steady use.
+        if length <= wait.max(DEFAULT_WAIT) && length.mul_f64(HOLD_MARGIN) >= longest {
+            self.longest = longest.max(length);
+            self.forgotten_at = now + self.longest.saturating_mul(RECENT_HOLDS);
+        }
+    }
+
+    /// Returns the longest recent hold, or zero.
+    pub fn longest(&self, now: Instant) -> Duration {
+        if now < self.forgotten_at {
+            self.longest
+        } else {
+            Duration::ZERO
+        }
+    }
+}
+
+/// What a router knows while it lets the permits drain for a larger call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Drain {
+    /// When it first saw that call's current place at the head.
+    pub since: Instant,
+    /// Its own longest recent hold of these permits.
+    pub hold: Duration,
+    /// Whether it holds one of these permits. That holder may be the caller that waits for another.
+    pub is_holding: bool,
+}
+
+impl Drain {
+    /// Returns when `head` has had its chance, for a small call that can `wait` so long.
+    pub(super) fn ends_at(self, head: WaiterProfile, wait: Duration) -> Instant {
+        let claim = head.claim().unwrap_or_default();
+        // Nested calls pass first, so that their jobs end before new ones start.
+        let after_nested = if self.is_holding {
+            Duration::ZERO
+        } else {
+            claim
+        };
+        self.after(claim.max(self.expected()) + after_nested, head, wait)
+    }
+
+    /// Returns until when even a call that is about to time out stays behind `head`. That is only asked
+    /// once `head` has been passed, and only for holds that a default call could wait out.
+    pub(super) fn protects_until(self, head: WaiterProfile) -> Instant {
+        if head.claim() == Some(Duration::ZERO) || self.hold > DEFAULT_WAIT {
+            return Instant::default();
+        }
+        self.after(self.expected(), head, DEFAULT_WAIT)
+    }
+
+    fn expected(self) -> Duration {
+        self.hold.mul_f64(HOLD_MARGIN)
+    }
+
+    /// Returns when `head` has reacted to a drain of `length`, or just before a small call's `wait` is over.
+    fn after(self, length: Duration, head: WaiterProfile, wait: Duration) -> Instant {
+        self.since + (length + reaction_time(head)).min(wait.max(DEFAULT_WAIT) - MAX_RACE_TIME)
+    }
+}
+
+/// Returns the time in which `head` notices a turnover, and either takes the permits or claims them.
+fn reaction_time(head: WaiterProfile) -> Duration {
+    head_timeout(head) + head_timeout(head)
+}
+
+/// The claim of a call for several permits against smaller calls (U10).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Claim {
+    /// The value for the call's place in the queue.
+    pub time: Duration,
+    /// When both nested calls and new jobs have been able to pass it.
+    ends_at: Instant,
+}
+
+impl Claim {
+    /// Records that an attempt failed, although enough different permits have been free or released `since`
+    /// that time. So no long holder is in the way. Returns true if the call has a new claim.
+    pub fn on_passed(&mut self, since: Instant, now: Instant, own: WaiterProfile) -> bool {
+        let needed = now.saturating_since(since) * CLAIM_MARGIN + head_timeout(own);
+        // Repeating a claim that has not ended would only keep the waiting small calls back.
+        if needed <= self.time && now < self.ends_at {
+            return false;
+        }
+        // The times that an id can express.
+        self.time = Duration::from_millis((needed.as_millis() as u64 + 1).next_power_of_two() - 1);
+        self.ends_at = now + self.time + self.time + reaction_time(own);
+        true
+    }
+}
