@@ -86,6 +86,8 @@ pub(super) struct Waiter<'a> {
     policy: WaitPolicy,
     permits: Option<Box<PermitCallers<'a>>>,
     entry: Option<QueueEntry>,
+    /// How to get the last place back if `entry` is lost.
+    rejoin: Option<Join>,
     /// How many nodes of the key's group have been tried for `entry`.
     tried: usize,
     /// Whether the last answer gave the waiter a place.
@@ -120,6 +122,7 @@ impl<'a> Waiter<'a> {
             life,
             profile,
             entry: inherited.filter(|_| profile.is_some()),
+            rejoin: None,
             tried: 0,
             is_ordered: false,
             saved,
@@ -129,6 +132,7 @@ impl<'a> Waiter<'a> {
     /// Leaves the queue. After a grant out of turn, also evicts the head that did not take the key
     /// (U5): calls that are shorter than [`head_timeout`] would otherwise never remove a dead one.
     pub(super) fn on_granted(&mut self) {
+        self.rejoin = None;
         if let Some(entry) = self.entry.take()
             && let QueueStatus::Behind(position) = entry.status()
             && !self.is_racing
@@ -367,6 +371,8 @@ impl<'a> Waiter<'a> {
                 _ => None,
             };
             self.policy.on_position(position);
+            let place = position.map_or(Join::AT_FRONT, |it| Join::At(it.ticket));
+            self.rejoin = self.is_ordered.then_some(place);
             if let (Some(position), Some(callers)) = (position, &self.permits)
                 && self.policy.is_behind_larger_call()
             {
@@ -381,6 +387,7 @@ impl<'a> Waiter<'a> {
     fn join_next_node(&mut self, view_nodes: &ViewNodes, join: Join) {
         let placement = view_nodes.view.place(self.key);
         let first_choice = first_usable(view_nodes, self.key);
+        let join = self.rejoin.unwrap_or(join);
         self.entry = None;
         self.entry = placement.nodes().iter().skip(self.tried).find_map(|&node| {
             self.tried += 1;

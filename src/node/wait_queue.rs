@@ -37,8 +37,13 @@ pub enum Join {
     Always,
     /// The waiter has made no attempt yet, and only wants to let others go first.
     IfNotEmpty,
-    /// The waiter replaces one of its own process whose turn it was, and so goes first.
-    AtFront,
+    /// The waiter replaces one of its own process that had this ticket.
+    At(u64),
+}
+
+impl Join {
+    /// The waiter replaces one whose turn it was, and so goes first.
+    pub(crate) const AT_FRONT: Self = Self::At(0);
 }
 
 /// The wait queues of one node. No method blocks.
@@ -204,10 +209,11 @@ impl Waiters {
     }
 
     pub(crate) fn ticket(&self, id: WaiterId, join: Join) -> Option<u64> {
-        self.waiters
-            .get(&id)?
-            .ticket
-            .or((join == Join::AtFront).then_some(0))
+        let inherited = match join {
+            Join::At(ticket) => Some(ticket),
+            Join::Always | Join::IfNotEmpty => None,
+        };
+        self.waiters.get(&id)?.ticket.or(inherited)
     }
 
     /// Sets a waiter's status. Returns false if the waiter is not registered.

@@ -33,16 +33,28 @@ pub struct Holds {
     pub running: u32,
     longest: Duration,
     forgotten_at: Instant,
+    /// When a hold within the default wait last ended.
+    short_ended_at: Instant,
 }
 
 impl Holds {
-    /// Records the end of a hold. One that outlasts the `wait` of its own call is ignored: similar calls
-    /// could not wait it out.
+    /// Records the end of a hold, whose call could `wait` so long.
+    ///
+    /// A hold beyond the default wait counts only if calls like its own can wait it out, and only on a router
+    /// without short jobs. Those would all stand still for it.
     pub fn on_end(&mut self, length: Duration, wait: Duration, now: Instant) {
         self.running = self.running.saturating_sub(1);
-        let longest = self.longest(now);
+        let mut longest = self.longest(now);
+        if length <= DEFAULT_WAIT {
+            self.short_ended_at = now;
+            longest = Some(longest)
+                .filter(|&it| it <= DEFAULT_WAIT)
+                .unwrap_or_default();
+        } else if length > wait || now - length < self.short_ended_at {
+            return;
+        }
         // A hold that is nearly as long confirms the longest, which would otherwise be forgotten in steady use.
-        if length <= wait.max(DEFAULT_WAIT) && length.mul_f64(HOLD_MARGIN) >= longest {
+        if length.mul_f64(HOLD_MARGIN) >= longest {
             self.longest = longest.max(length);
             self.forgotten_at = now + self.longest.saturating_mul(RECENT_HOLDS);
         }

@@ -4,8 +4,10 @@
 //! batches, and then queues again at the tail. While its first caller waits for several permits, a second
 //! dispatcher queues behind it for the smaller calls, so that they pass it as other processes would (U9).
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -46,8 +48,10 @@ const ANY_WEIGHT: u16 = u16::MAX;
 
 /// Starts the dispatcher of a new lane. It ends with the last caller, or when the router is closed.
 pub(super) fn spawn(open: OpenLane) {
-    let leases = Arc::clone(&open.lane.unit.each.leases);
-    leases.executor.clone().spawn_for_caller(async move {
+    let lane = Arc::clone(&open.lane);
+    let leases = Arc::clone(&lane.unit.each.leases);
+    let executor = leases.executor.clone();
+    *lane.task.lock() = Some(Box::pin(async move {
         // In this order, so that a shutdown waits for the release of uncollected grants.
         let (_active, open) = (leases.active_calls.enter(), open);
         tokio::select! {
@@ -56,7 +60,12 @@ pub(super) fn spawn(open: OpenLane) {
             () = open.close_when_empty() => {}
             () = serve(&open, ANY_WEIGHT) => {}
         }
-    });
+    }));
+    let lane = scopeguard::guard(lane, |it| drop(it.task.lock().take()));
+    executor.spawn_for_caller(poll_fn(move |context| match &mut *lane.task.lock() {
+        Some(task) => task.as_mut().poll(context),
+        None => Poll::Ready(()),
+    }));
 }
 
 /// Serves the callers that need fewer than `below` permits. Never completes.
@@ -157,7 +166,7 @@ impl<'a> Dispatcher<'a> {
                 () = smaller_calls, if weight > 1 => {}
             }
             // Leaving before the new place exists would wake the next waiter.
-            previous = (join == Join::AtFront).then_some(waiter);
+            previous = (join == Join::AT_FRONT).then_some(waiter);
         }
     }
 
@@ -257,7 +266,7 @@ impl<'a> Dispatcher<'a> {
             }
             if lane.first_weight(below) != weight {
                 return Ok(if waiter.has_place() && !waiter.is_behind() {
-                    Join::AtFront
+                    Join::AT_FRONT
                 } else {
                     Join::Always
                 });
@@ -266,7 +275,7 @@ impl<'a> Dispatcher<'a> {
                 .take()
                 .is_some_and(|since| self.claim.on_passed(since, clock::now(), self.profile()))
             {
-                return Ok(Join::AtFront);
+                return Ok(Join::AT_FRONT);
             }
             if self.limit > MAX_WATCHED_PERMITS {
                 conflict.retry_within(UNWATCHED_RETRY_INTERVAL);

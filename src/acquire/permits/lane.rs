@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
@@ -55,6 +56,8 @@ pub(super) struct Lane {
     /// A call for one permit of the lane's semaphore.
     pub(super) unit: AcquirePermitCall,
     id: LaneId,
+    /// The dispatcher. The last caller drops one whose runtime may never run again.
+    pub(super) task: Mutex<Option<BoxFuture<'static, ()>>>,
     state: Mutex<State>,
     /// Notified when a caller comes or goes.
     pub(super) changed: Notify,
@@ -110,6 +113,7 @@ impl Semaphores {
                     ..call.clone()
                 },
                 id: id.clone(),
+                task: Mutex::default(),
                 state: Mutex::default(),
                 changed: Notify::new(),
             })
@@ -381,9 +385,14 @@ impl Drop for Caller<'_> {
         self.await_batch(&mut state);
         self.lane.finish(&mut state, self.id, Ok(()));
         let _grant = state.grants.remove(&self.id);
-        if state.waiting.is_empty() && state.grants.is_empty() {
-            self.lane.changed.notify_waiters();
-        }
+        let is_empty = state.waiting.is_empty() && state.grants.is_empty();
         drop(state);
+        if is_empty {
+            self.lane.changed.notify_waiters();
+            // On that runtime's only thread, no caller can join meanwhile.
+            if self.lane.id.1.is_some() && self.lane.id == lane_id(self.call) {
+                let _task = self.lane.task.try_lock().and_then(|mut it| it.take());
+            }
+        }
     }
 }

@@ -411,17 +411,8 @@ fn in_memory_an_idle_runtime_holds_up_no_caller_of_another() {
             idle.block_on(async { kind.lock(&router, ms(10)).await })
                 .is_err()
         );
-        elsewhere.block_on(async {
-            let waiter = tokio::spawn(kind.lock(&router, 6 * TEST_TIMEOUT));
-            eventually(TEST_TIMEOUT, "it waits", || router.stats().waiting > 0).await;
-            drop(held);
-            assert!(
-                timeout(TEST_TIMEOUT, waiter)
-                    .await
-                    .unwrap()
-                    .unwrap()
-                    .is_ok()
-            );
-        });
+        drop(held);
+        let next = async { kind.lock(&router, TEST_TIMEOUT).now_or_never() };
+        assert!(elsewhere.block_on(next).unwrap().is_ok(), "{kind:?}");
     }
 }

@@ -301,3 +301,26 @@ async fn streams_of_nested_calls_do_not_starve_a_large_one() {
         assert!(streams.try_join_next().is_none(), "a small call failed");
     }
 }
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_long_job_does_not_hold_up_the_short_ones_of_its_router() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let permits = connect(&cluster).await.permits(KEY);
+    let call = || permits.acquire().wait(ms(301_000));
+    let long_job = || tokio::spawn(call().with(async |_| sleep(ms(100_000)).await));
+    let short_jobs = async |count| {
+        for _ in 0..count {
+            let _permit = timeout(5 * HOLD, call()).await.unwrap().unwrap();
+            sleep(HOLD).await;
+        }
+    };
+    let first = long_job();
+    short_jobs(500).await;
+    first.await.unwrap().unwrap();
+    let _second = long_job();
+    sleep(HOLD).await;
+    let all = tokio::spawn(call().weight(3).into_future());
+    short_jobs(900).await;
+    drop(all.await.unwrap().unwrap());
+}

@@ -229,3 +229,26 @@ async fn a_large_call_is_seen_while_its_node_is_out_and_after_its_return() {
     drop(held);
     drop(timeout(ms(2_230), waiter).await.unwrap().unwrap().unwrap());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiters_keep_their_order_when_their_connections_drop() {
+    const WAITERS: usize = 5;
+    let mut scene = Scene {
+        cluster: Cluster::start(Arm::Redis, 1),
+        outage: Outage::DroppedConnections,
+    };
+    let holder = scene.router().await;
+    let lock = holder.acquire(KEY).keep_alive().await.unwrap();
+    let mut waiters = Vec::new();
+    for count in 1..=WAITERS {
+        let call = scene.router().await.acquire(KEY).wait(LONG_WAIT);
+        waiters.push(tokio::spawn(async move { call.await.unwrap().fence() }));
+        scene.until_queued(&holder, KEY, count).await;
+    }
+    scene.interrupt(&holder).await;
+    // The old places stay until it is their turn.
+    scene.until_queued(&holder, KEY, 2 * WAITERS).await;
+    drop(lock);
+    let fences = futures_util::future::try_join_all(waiters).await.unwrap();
+    assert!(fences.is_sorted(), "{fences:?}");
+}

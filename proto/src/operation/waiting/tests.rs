@@ -125,8 +125,21 @@ fn the_longest_recent_hold_counts_unless_it_outlasts_its_wait() {
     }
     assert_eq!(holds.longest(T0 + ms(8_999)), ms(3_000));
     assert_eq!(holds.longest(T0 + ms(9_000)), Duration::ZERO);
-    holds.on_end(ms(20_000), ms(60_000), T0);
-    assert_eq!(holds.longest(T0), ms(20_000));
+}
+
+#[test]
+fn long_holds_count_only_on_a_router_without_short_ones() {
+    let mut holds = Holds::default();
+    let ends = [
+        (0, 20_000, 20_000),
+        (1_000, 300, 300),
+        (20_000, 20_000, 0),
+        (40_000, 20_000, 20_000),
+    ];
+    for (end, length, expected) in ends {
+        holds.on_end(ms(length), ms(60_000), T0 + ms(end));
+        assert_eq!(holds.longest(T0 + ms(end)), ms(expected));
+    }
 }
 
 #[test]

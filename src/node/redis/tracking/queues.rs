@@ -239,7 +239,7 @@ impl Queues {
             }
             QueueCommand::Join(key, waiter, join) => {
                 let verb = match join {
-                    Join::Always | Join::AtFront => "join",
+                    Join::Always | Join::At(_) => "join",
                     Join::IfNotEmpty => "follow",
                 };
                 let ticket = self.waiters.ticket(*waiter, *join);
