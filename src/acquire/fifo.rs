@@ -171,6 +171,14 @@ impl<'a> Waiter<'a> {
             .is_some_and(|it| it.status() != QueueStatus::Unavailable)
     }
 
+    fn has_lost_place(&self) -> bool {
+        let is_on_node = self
+            .entry
+            .as_ref()
+            .is_some_and(|it| it.first_choice.is_some());
+        self.rejoin.is_some() && !is_on_node
+    }
+
     /// Joins the queue or reads the position again, and briefly waits for the answer.
     pub(super) async fn take_place(&mut self, view_nodes: &ViewNodes, join: Join) {
         self.join(view_nodes, join);
@@ -243,7 +251,9 @@ impl<'a> Waiter<'a> {
                 // U7: a writer must renew its intent, and a reader at the head may be blocked
                 // by the intent of a writer behind it.
                 QueueStatus::Behind(_) if !conflict.are_readers() && !self.may_pass() => {}
-                QueueStatus::Unused => clock::sleep_until(clock::now() + REJOIN_INTERVAL).await,
+                status if status == QueueStatus::Unused || self.has_lost_place() => {
+                    clock::sleep_until(clock::now() + REJOIN_INTERVAL).await
+                }
                 _ => std::future::pending().await,
             }
         };
@@ -358,6 +368,7 @@ impl<'a> Waiter<'a> {
         self.is_ordered = false;
         while let Some(entry) = &mut self.entry {
             let status = entry.changed_from(QueueStatus::Pending).await;
+            let is_on_node = entry.first_choice.is_some();
             match status {
                 QueueStatus::Unavailable => {
                     self.join_next_node(view_nodes, join);
@@ -371,8 +382,10 @@ impl<'a> Waiter<'a> {
                 _ => None,
             };
             self.policy.on_position(position);
-            let place = position.map_or(Join::AT_FRONT, |it| Join::At(it.ticket));
-            self.rejoin = self.is_ordered.then_some(place);
+            if is_on_node {
+                let place = position.map_or(Join::AT_FRONT, |it| Join::At(it.ticket));
+                self.rejoin = self.is_ordered.then_some(place);
+            }
             if let (Some(position), Some(callers)) = (position, &self.permits)
                 && self.policy.is_behind_larger_call()
             {

@@ -290,8 +290,7 @@ impl Call for AcquirePermit {
         }
         metrics.granted(|| clock::now().saturating_since(call.limits.started));
         guards.iter().for_each(|guard| guard.begin(None));
-        let wait = self.each.retry.wait.unwrap_or_default();
-        let timer = self.semaphores.history.start_hold(&call.semaphore, wait);
+        let timer = self.semaphores.history.start_hold(&call.semaphore);
         Ok(PermitGuard::new(guards, timer))
     }
 }

@@ -38,11 +38,9 @@ pub struct Holds {
 }
 
 impl Holds {
-    /// Records the end of a hold, whose call could `wait` so long.
-    ///
-    /// A hold beyond the default wait counts only if calls like its own can wait it out, and only on a router
-    /// without short jobs. Those would all stand still for it.
-    pub fn on_end(&mut self, length: Duration, wait: Duration, now: Instant) {
+    /// Records the end of a hold. One beyond the default wait counts only on a router without short jobs,
+    /// which would all stand still for it.
+    pub fn on_end(&mut self, length: Duration, now: Instant) {
         self.running = self.running.saturating_sub(1);
         let mut longest = self.longest(now);
         if length <= DEFAULT_WAIT {
@@ -50,7 +48,7 @@ impl Holds {
             longest = Some(longest)
                 .filter(|&it| it <= DEFAULT_WAIT)
                 .unwrap_or_default();
-        } else if length > wait || now - length < self.short_ended_at {
+        } else if now - length < self.short_ended_at {
             return;
         }
         // A hold that is nearly as long confirms the longest, which would otherwise be forgotten in steady use.
@@ -91,20 +89,22 @@ impl Drain {
         } else {
             claim
         };
-        self.after(claim.max(self.expected()) + after_nested, head, wait)
+        self.after(claim.max(self.expected(wait)) + after_nested, head, wait)
     }
 
     /// Returns until when even a call that is about to time out stays behind `head`. That is only asked
-    /// once `head` has been passed, and only for holds that a default call could wait out.
+    /// once `head` has been passed, and only for as long as of a call with the default wait.
     pub(super) fn protects_until(self, head: WaiterProfile) -> Instant {
-        if head.claim() == Some(Duration::ZERO) || self.hold > DEFAULT_WAIT {
+        if head.claim() == Some(Duration::ZERO) {
             return Instant::default();
         }
-        self.after(self.expected(), head, DEFAULT_WAIT)
+        self.after(self.expected(DEFAULT_WAIT), head, DEFAULT_WAIT)
     }
 
-    fn expected(self) -> Duration {
-        self.hold.mul_f64(HOLD_MARGIN)
+    /// Returns how long the holds need to end, or zero if a call with this `wait` could not wait them out.
+    fn expected(self, wait: Duration) -> Duration {
+        let hold = Some(self.hold).filter(|&it| it <= wait.max(DEFAULT_WAIT));
+        hold.unwrap_or_default().mul_f64(HOLD_MARGIN)
     }
 
     /// Returns when `head` has reacted to a drain of `length`, or just before a small call's `wait` is over.

@@ -2,7 +2,6 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
@@ -28,8 +27,8 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Starts to time the hold of a call that could `wait` so long.
-    pub(super) fn start_hold(self: &Arc<Self>, semaphore: &Key, wait: Duration) -> HoldTimer {
+    /// Starts to time a hold.
+    pub(super) fn start_hold(self: &Arc<Self>, semaphore: &Key) -> HoldTimer {
         let hash = xxh3_64(semaphore.as_bytes());
         let since = clock::now();
         let mut holds = self.holds.lock();
@@ -44,7 +43,6 @@ impl History {
             history: Arc::clone(self),
             hash,
             since,
-            wait,
         }
     }
 
@@ -78,7 +76,6 @@ pub(super) struct HoldTimer {
     history: Arc<History>,
     hash: u64,
     since: Instant,
-    wait: Duration,
 }
 
 impl Drop for HoldTimer {
@@ -90,7 +87,7 @@ impl Drop for HoldTimer {
         let now = clock::now();
         let mut all = self.history.holds.lock();
         let holds = all.entry(self.hash).or_default();
-        holds.on_end(now.saturating_since(self.since), self.wait, now);
+        holds.on_end(now.saturating_since(self.since), now);
         if holds.running == 0 && all.len() > MAX_REMEMBERED {
             all.remove(&self.hash);
             shrink_if_sparse(&mut all);

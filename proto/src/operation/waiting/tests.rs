@@ -1,6 +1,6 @@
 use super::*;
 use crate::node::wait_queue::PermitDemand;
-use crate::operation::passing::{Claim, DEFAULT_WAIT, Holds};
+use crate::operation::passing::{Claim, Holds};
 
 const T0: Instant = Instant::from_nanos(1_000_000_000_000);
 
@@ -64,7 +64,7 @@ const PATIENT: SmallCall = SmallCall {
 
 #[test]
 fn a_small_call_waits_out_holds_like_its_own() {
-    for (hold, expected) in [(0, 100), (50, 175), (20_000, 30_100)] {
+    for (hold, expected) in [(0, 100), (50, 175), (20_000, 30_100), (60_001, 100)] {
         assert_eq!(SmallCall { hold, ..PATIENT }.passes_after(), expected);
     }
 }
@@ -118,10 +118,10 @@ fn impatient_calls_cannot_pass_a_claim_for_short_holds() {
 }
 
 #[test]
-fn the_longest_recent_hold_counts_unless_it_outlasts_its_wait() {
+fn the_longest_recent_hold_counts() {
     let mut holds = Holds::default();
-    for length in [100, 20_000, 3_000, 200] {
-        holds.on_end(ms(length), ms(100), T0);
+    for length in [100, 3_000, 200] {
+        holds.on_end(ms(length), T0);
     }
     assert_eq!(holds.longest(T0 + ms(8_999)), ms(3_000));
     assert_eq!(holds.longest(T0 + ms(9_000)), Duration::ZERO);
@@ -137,7 +137,7 @@ fn long_holds_count_only_on_a_router_without_short_ones() {
         (40_000, 20_000, 20_000),
     ];
     for (end, length, expected) in ends {
-        holds.on_end(ms(length), ms(60_000), T0 + ms(end));
+        holds.on_end(ms(length), T0 + ms(end));
         assert_eq!(holds.longest(T0 + ms(end)), ms(expected));
     }
 }
@@ -146,7 +146,7 @@ fn long_holds_count_only_on_a_router_without_short_ones() {
 fn holds_of_similar_length_are_not_forgotten_in_steady_use() {
     let mut holds = Holds::default();
     for (end, length) in [(0, 1_000), (2_000, 900), (4_000, 700), (6_000, 600)] {
-        holds.on_end(ms(length), DEFAULT_WAIT, T0 + ms(end));
+        holds.on_end(ms(length), T0 + ms(end));
     }
     assert_eq!(holds.longest(T0 + ms(6_999)), ms(1_000));
     assert_eq!(holds.longest(T0 + ms(7_000)), Duration::ZERO);
