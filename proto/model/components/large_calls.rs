@@ -18,7 +18,6 @@ const PERMITS: usize = STREAMS + 1;
 
 const TICK: Duration = Duration::from_millis(100);
 const TICKS: u32 = 36;
-const MAX_HOLD: u32 = 3;
 
 const NOT_BLOCKED: &str = "a small call waits for a few holds at most";
 const NOT_STARVED: &str = "the large call is served within a few holds after the long holder";
@@ -57,16 +56,24 @@ pub(crate) struct Scenario {
     /// There is no long holder, and the two streams are one job: it takes the second permit while it
     /// holds the first, and releases both together.
     is_nested: bool,
+    /// In ticks.
+    max_hold: u32,
     mutant: Option<Mutant>,
 }
 
 pub(crate) const LARGE_CALL: Scenario = Scenario {
     is_nested: false,
+    max_hold: 3,
     mutant: None,
+};
+/// The holds outlast the shortest claim.
+pub(crate) const LONG_JOBS: Scenario = Scenario {
+    max_hold: 6,
+    ..LARGE_CALL
 };
 pub(crate) const NESTED_CALLS: Scenario = Scenario {
     is_nested: true,
-    mutant: None,
+    ..LARGE_CALL
 };
 
 fn profile(weight: usize, claim: Option<Duration>) -> WaiterProfile {
@@ -101,7 +108,7 @@ impl Scenario {
         }
         for stream in usize::from(self.is_nested)..STREAMS {
             if let Stream::Holding { since } = state.streams[stream]
-                && (chosen >> stream & 1 == 1 || state.tick >= since + MAX_HOLD)
+                && (chosen >> stream & 1 == 1 || state.tick >= since + self.max_hold)
             {
                 let first = if self.is_nested { 0 } else { stream };
                 state.streams[first..=stream].fill(Stream::Waiting { since: state.tick });
@@ -204,9 +211,9 @@ impl Model for Scenario {
         vec![
             Property::<Self>::always(NOT_BLOCKED, |scenario, state| {
                 let limit = if scenario.is_nested {
-                    8 * MAX_HOLD
+                    8 * scenario.max_hold
                 } else {
-                    MAX_HOLD + 1
+                    scenario.max_hold + 1
                 };
                 state.streams.iter().all(
                     |it| !matches!(it, Stream::Waiting { since } if state.tick > since + limit),
@@ -216,7 +223,7 @@ impl Model for Scenario {
                 let holds = if scenario.is_nested { 8 } else { 3 };
                 state
                     .long_hold_ended
-                    .is_none_or(|end| state.tick <= end + holds * MAX_HOLD)
+                    .is_none_or(|end| state.tick <= end + holds * scenario.max_hold)
             }),
             Property::<Self>::sometimes("it is served after it was passed", |_, state| {
                 state.is_served && !state.claim.time.is_zero()
@@ -227,7 +234,7 @@ impl Model for Scenario {
 
 #[test]
 fn neither_large_nor_small_calls_starve() {
-    for scenario in [LARGE_CALL, NESTED_CALLS] {
+    for scenario in [LARGE_CALL, LONG_JOBS, NESTED_CALLS] {
         scenario.checker().spawn_bfs().join().assert_properties();
     }
 }

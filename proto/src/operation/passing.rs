@@ -4,9 +4,9 @@
 //! permits *drain* for as long as its router's own holds last. If the large call is passed although the
 //! permits keep changing hands, it *claims* them for longer than that took.
 //!
-//! With holds of at most H, each turnover takes at most H. A claim fails only if it is shorter than H,
-//! and the next one is then four times as long. So the turnovers before the last one add up to less than
-//! 2/3 H, the last one takes H, and the drain after it another H. That is the promise of three holds.
+//! With holds of at most H, each turnover takes at most H. A claim is 1.5 times the turnovers so far, and
+//! fails only if it is shorter than H. So the turnovers before the last one add up to less than 2/3 H, the
+//! last one takes H, and the drain after it another H. That is the promise of three holds.
 
 use std::time::Duration;
 
@@ -17,11 +17,8 @@ use crate::time::Instant;
 /// would starve every large one.
 pub const DEFAULT_WAIT: Duration = Duration::from_secs(15);
 
-/// The drain, as a multiple of the longest recent hold. Holds vary, and those of other routers are unknown.
-const HOLD_MARGIN: f64 = 1.5;
-
-/// A claim, as a multiple of the last turnover. The promise of three holds relies on it.
-const CLAIM_MARGIN: u32 = 2;
+/// How much longer a drain or a claim is than the time that it goes by. Holds vary, and nobody sees all.
+const MARGIN: f64 = 1.5;
 
 /// A hold is remembered for this many times its length, which spans a promised wait.
 const RECENT_HOLDS: u32 = 3;
@@ -52,7 +49,7 @@ impl Holds {
             return;
         }
         // A hold that is nearly as long confirms the longest, which would otherwise be forgotten in steady use.
-        if length.mul_f64(HOLD_MARGIN) >= longest {
+        if length.mul_f64(MARGIN) >= longest {
             self.longest = longest.max(length);
             self.forgotten_at = now + self.longest.saturating_mul(RECENT_HOLDS);
         }
@@ -93,7 +90,7 @@ impl Drain {
     }
 
     /// Returns until when even a call that is about to time out stays behind `head`. That is only asked
-    /// once `head` has been passed, and only for as long as of a call with the default wait.
+    /// once `head` has been passed, and only of calls with at most the default wait.
     pub(super) fn protects_until(self, head: WaiterProfile) -> Instant {
         if head.claim() == Some(Duration::ZERO) {
             return Instant::default();
@@ -104,7 +101,7 @@ impl Drain {
     /// Returns how long the holds need to end, or zero if a call with this `wait` could not wait them out.
     fn expected(self, wait: Duration) -> Duration {
         let hold = Some(self.hold).filter(|&it| it <= wait.max(DEFAULT_WAIT));
-        hold.unwrap_or_default().mul_f64(HOLD_MARGIN)
+        hold.unwrap_or_default().mul_f64(MARGIN)
     }
 
     /// Returns when `head` has reacted to a drain of `length`, or just before a small call's `wait` is over.
@@ -123,6 +120,8 @@ fn reaction_time(head: WaiterProfile) -> Duration {
 pub struct Claim {
     /// The value for the call's place in the queue.
     pub time: Duration,
+    /// The last turnover, plus the earlier ones whose claims were too short.
+    turnovers: Duration,
     /// When both nested calls and new jobs have been able to pass it.
     ends_at: Instant,
 }
@@ -131,11 +130,16 @@ impl Claim {
     /// Records that an attempt failed, although enough different permits have been free or released `since`
     /// that time. So no long holder is in the way. Returns true if the call has a new claim.
     pub fn on_passed(&mut self, since: Instant, now: Instant, own: WaiterProfile) -> bool {
-        let needed = now.saturating_since(since) * CLAIM_MARGIN + head_timeout(own);
-        // Repeating a claim that has not ended would only keep the waiting small calls back.
-        if needed <= self.time && now < self.ends_at {
+        let turnover = now.saturating_since(since);
+        if turnover > self.time {
+            self.turnovers += turnover;
+        } else if now < self.ends_at {
+            // Some calls do not honor claims. Repeating this one would only keep the others back.
             return false;
+        } else {
+            self.turnovers = turnover;
         }
+        let needed = self.turnovers.mul_f64(MARGIN) + head_timeout(own);
         // The times that an id can express.
         self.time = Duration::from_millis((needed.as_millis() as u64 + 1).next_power_of_two() - 1);
         self.ends_at = now + self.time + self.time + reaction_time(own);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::node::wait_queue::{
     HEAD_TIMEOUT, MAX_RACE_TIME, Position, WaiterId, WaiterProfile, head_timeout,
 };
-use crate::operation::passing::Drain;
+use crate::operation::passing::{DEFAULT_WAIT, Drain};
 use crate::time::Instant;
 
 /// The pause between two checks on the head, per waiter in between. It keeps the reads of a long
@@ -185,7 +185,8 @@ impl WaitPolicy {
 
     /// Returns when the call attempts out of turn because it is about to time out.
     fn out_of_turn_at(&self) -> Instant {
-        let protected = self.drain.map(|it| it.protects_until(self.head()));
+        let drain = self.drain.filter(|_| self.call.wait() <= DEFAULT_WAIT);
+        let protected = drain.map(|it| it.protects_until(self.head()));
         self.last_attempt_at().max(protected.unwrap_or_default())
     }
 

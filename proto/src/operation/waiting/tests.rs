@@ -95,7 +95,7 @@ fn a_long_claim_holds_up_small_calls_for_one_wait() {
 
 #[test]
 fn a_small_call_passes_instead_of_timing_out() {
-    for (hold, claim) in [(5_000, 0), (20_000, 0), (20_000, 32_767)] {
+    for (hold, claim) in [(5_000, 0), (5_000, 8_191), (20_000, 0), (20_000, 32_767)] {
         let call = SmallCall {
             age: 59_000,
             hold,
