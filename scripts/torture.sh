@@ -19,7 +19,7 @@
 # with at most one event each. It checks that no confirmed lease is lost, free keys are granted, no waiter
 # starves, and nothing leaks. It keeps no history.
 #
-# The preset `shards` has automatic failover on, with deaths, freezes, returns and one-sided
+# The preset `shards` has automatic failover on, with short jobs, servers that cannot grant, a stepped clock and one-sided
 # partitions, in rounds of about a minute. It keeps no history either.
 #
 # The deployment presets mix `ringlock exec` jobs and these events with kills, flushes,

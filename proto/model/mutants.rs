@@ -24,7 +24,9 @@ use crate::scenarios::changes::{
     PAXOS_WIPE, RAISED, RENEWED, REPLACE, REPLACE_CARRY, REPLICA_WIPED, RIVALS, SHRINK, SHRUNK,
     WIPED_TWICE,
 };
-use crate::scenarios::dead_shards::{NEW_EPOCH_WHILE_OUT, OUT_AND_BACK, TAKEN_OUT_BRIEFLY};
+use crate::scenarios::dead_shards::{
+    NEW_EPOCH_WHILE_OUT, OUT_AND_BACK, SHORT_LIVES_TAKE_OUT, TAKEN_OUT_BRIEFLY,
+};
 use crate::scenarios::deployments::{
     DEMOTED_UNSEEN, DURABLE, EMPTY_MEMBER_OF_TWO, FAILBACK, FAILED_CHECK, FAILOVER,
     FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START, LARGER_FILE,
@@ -264,7 +266,10 @@ each_is_caught! { Mutant;
     with_a_step_that_was_seen_before_the_restart: SeenStepIgnored in STEPPED,
     without_an_exclusion: NoExclusion in FAILOVER,
     with_an_exclusion_that_few_serve: ExclusionUnserved in FAILOVER,
-    with_credit_for_the_time_before_the_exclusion: WholeQuarantineCredited in SHORT_LIVES,
+    with_credit_for_the_time_before_the_exclusion: TimerStartedEarly in SHORT_LIVES,
+    with_credit_for_the_time_before_the_joint_phase: TimerStartedEarly in SHORT_LIVES_TAKE_OUT,
+    with_a_quarantine_that_one_clock_ends: OneClockCredited in SHORT_LIVES,
+    with_a_joint_phase_that_one_clock_ends: OneClockCredited in SHORT_LIVES_TAKE_OUT,
     without_the_view_lease_after_an_exclusion: NoViewLeaseAfterExclusion in FAILOVER_CONFIRMED,
     without_the_view_lease_in_a_restart: NoViewLeaseInRestart in FAILOVER_AND_LOSS,
     without_the_view_lease_in_a_first_start: NoViewLeaseInFirstStart in REPLACED_AND_FORGOTTEN,
@@ -397,12 +402,12 @@ mod bare_majority {
 
 /// Mutants of a call for several permits among smaller ones.
 mod large_calls {
-    use crate::components::large_calls::{LARGE_CALL, Mutant, NESTED_CALLS, is_caught};
+    use crate::components::large_calls::{LARGE_CALL, LONG_JOBS, Mutant, NESTED_CALLS, is_caught};
 
     each_is_caught! { Mutant;
         with_a_large_call_that_is_never_passed: NeverPassed in LARGE_CALL,
         with_a_large_call_that_makes_no_claim: NeverClaims in LARGE_CALL,
-        with_a_claim_that_never_grows: ClaimNeverGrows in LARGE_CALL,
+        with_a_claim_that_never_grows: ClaimNeverGrows in LONG_JOBS,
         with_a_claim_that_never_ends: EndlessClaim in NESTED_CALLS,
         with_new_jobs_that_pass_as_early_as_nested_calls: NewJobsPassEarly in NESTED_CALLS,
     }

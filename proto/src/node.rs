@@ -3,5 +3,6 @@
 pub mod evictions;
 pub mod lock_table;
 pub mod message;
+pub mod timer_table;
 pub mod verification;
 pub mod wait_queue;

@@ -16,7 +16,7 @@ use crate::node::{Node, ReplyTimeout, ReplyTo, Sink};
 use crate::proto::confirmation::{Confirmations, Probe};
 use crate::proto::lease::{EPOCH_RENEWAL_THRESHOLD, Key, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
-use crate::proto::membership::failover::is_silence;
+use crate::proto::membership::failover::{Move, may_fail_over};
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
@@ -65,8 +65,8 @@ pub(crate) struct ViewNodes {
     pub(crate) returning: Mutex<Vec<Returning>>,
     /// Why a vote cannot readmit nodes, as of the last refresh.
     outlook: Mutex<Option<Outlook>>,
-    /// When the next step of an automatic failover is due, as of the last refresh.
-    pub(crate) failover_due: Mutex<Option<Instant>>,
+    /// The keys that automatic failover will move. `None` until the first refresh under this view.
+    pub(crate) moves: Mutex<Option<Vec<Move>>>,
     /// Reachable nodes that rejected a request needed for recovery, with their errors.
     refusing: Mutex<Vec<(NodeIndex, NodeError)>>,
     /// A node of the next topology that refuses this router's user.
@@ -105,7 +105,7 @@ impl ViewNodes {
             created_at: clock::now(),
             returning: Mutex::default(),
             outlook: Mutex::default(),
-            failover_due: Mutex::default(),
+            moves: Mutex::default(),
             refusing: Mutex::default(),
             locked_out_by: OnceLock::new(),
             next: OnceLock::new(),
@@ -264,7 +264,7 @@ impl ViewNodes {
             // K3: the patience counts from the first poll that misses the node.
             Err(error)
                 if self.view.topology().failover()
-                    && is_silence(error)
+                    && may_fail_over(error)
                     && self.handle(from).reply_time.mark_missed() =>
             {
                 self.refresh.wake()
@@ -287,7 +287,12 @@ impl ViewNodes {
     /// Returns true if a newer view may avoid the `refusal` of `node`.
     pub(crate) fn may_be_outdated(&self, (node, refusal): &(NodeIndex, Refusal)) -> bool {
         match refusal {
-            Refusal::Failed(error) => self.may_be_removed(*node, error),
+            Refusal::Failed(error) => {
+                // M13: this router's first steps may complete a failover.
+                let may_be_out = self.view.is_moving(&self.handle(*node).name)
+                    && (self.refresh.has_first_steps() || self.newest().is_some());
+                may_be_out || self.may_be_removed(*node, error)
+            }
             _ => refusal.is_stale(),
         }
     }
@@ -390,7 +395,7 @@ impl ViewNodes {
             cause @ (Cause::NoView | Cause::OtherView(_)) => {
                 self.refused(|other| other == node).unwrap_or(cause)
             }
-            Cause::Failed(error) if is_silence(&error) => {
+            Cause::Failed(error) if may_fail_over(&error) => {
                 Cause::Failed(self.with_failover_note(node, error))
             }
             cause => cause,
@@ -408,23 +413,44 @@ impl ViewNodes {
         refused.flatten().unwrap_or(cause)
     }
 
-    /// Adds to the `error` of a silent node what an automatic failover does about it.
+    /// Adds to the `error` of a node when its keys will have failed over, if they will.
     fn with_failover_note(&self, node: NodeIndex, error: NodeError) -> NodeError {
         let name = &*self.handle(node).name;
-        if !self.view.topology().failover() || self.view.out().contains(name) {
+        let moves = self.moves.lock();
+        let own = moves.iter().flatten().find(|it| it.name == name);
+        let Some(own) = own.filter(|_| !self.view.out().contains(name)) else {
             return error;
-        }
-        let Some(due) = self
-            .failover_due
-            .lock()
-            .filter(|_| self.view.is_moving(name))
-        else {
-            return error.with_note("if it stays down, a process that keeps running fails its keys over, as does `ringlock readmit --wait`");
         };
-        let seconds = due.saturating_since(clock::now()).as_secs() + 1;
-        error.with_note(&format!(
-            "its keys fail over to other nodes in about {seconds}s if this process keeps running"
-        ))
+        let seconds = own.ends_at.saturating_since(clock::now()).as_secs() + 1;
+        error.with_note(&if self.view.is_moving(name) {
+            format!("its keys fail over to other nodes in about {seconds}s")
+        } else {
+            format!("unless it recovers, other nodes take its keys in about {seconds}s")
+        })
+    }
+
+    /// Returns the expected moves of keys. A move that is about to be rolled back, or has not been assessed
+    /// under this view, is listed as overdue.
+    pub(crate) fn pending_moves(&self) -> Vec<Move> {
+        let known = self.moves.lock().clone();
+        let is_unknown = |name: &String| match &known {
+            Some(known) => self.view.is_moving(name) && known.iter().all(|it| it.name != *name),
+            None => true,
+        };
+        let names = self.view.out().union(self.view.target_out());
+        let overdue = names.filter(|it| is_unknown(it)).map(|name| Move {
+            name: name.clone(),
+            starts_at: self.created_at,
+            ends_at: self.created_at,
+        });
+        let overdue: Vec<_> = overdue.collect();
+        known.into_iter().flatten().chain(overdue).collect()
+    }
+
+    /// Returns true if the pending move of the member `name` leads its keys home in the end.
+    pub(crate) fn will_return(&self, name: &str) -> bool {
+        let handle = self.view.index_of(name).map(|node| self.handle(node));
+        handle.is_some_and(|it| !it.reply_time.is_missed())
     }
 
     /// Returns true if an attempt at `key` should not wait for `node` (K9).
@@ -457,6 +483,13 @@ impl ViewNodes {
         placement: &Placement,
         refusals: Vec<(NodeIndex, Refusal)>,
     ) -> Error {
+        let is_failure = |(node, refusal): &(NodeIndex, Refusal)| {
+            matches!(refusal, Refusal::Failed(error) if may_fail_over(error))
+                && !self.view.out().contains(&*self.handle(*node).name)
+        };
+        if self.view.next().is_none() && refusals.iter().any(is_failure) {
+            self.refresh.on_outage();
+        }
         let needed = placement
             .groups()
             .map(|group| majority(group.len()))

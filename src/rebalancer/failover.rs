@@ -1,5 +1,6 @@
 //! Waiting for the changes that routers make by themselves (K1).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::executor::POLL_INTERVAL;
@@ -7,6 +8,7 @@ use super::{DEFAULT_BLOCKED_TIMEOUT, Phase, Progress, RebalanceError, Rebalancer
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::resume::Resume;
+use crate::proto::membership::failover::{Move, patience};
 
 impl Rebalancer {
     /// Waits while this router takes dead nodes out and returns recovered ones.
@@ -16,15 +18,25 @@ impl Rebalancer {
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
         let _resume = Resume::on_return();
-        // After false alarms, the next suspicion can be hours away. A return is put off for as long as its
-        // node rejects writes.
-        let began = clock::now();
-        let is_soon = |nodes: &ViewNodes| {
-            let limit = began.max(nodes.created_at)
-                + (nodes.view.max_ttl() + nodes.view.view_lease()) * 3 / 2;
-            nodes.failover_due.lock().is_some_and(|due| due < limit)
+        // After false alarms, the next one can be hours away.
+        let is_pending = |nodes: &ViewNodes, it: &Move| {
+            nodes.view.out().contains(&it.name)
+                || it.starts_at <= clock::now() + patience(&nodes.view)
         };
-        self.wait_while(is_soon, progress).await
+        self.wait_while(is_pending, progress).await
+    }
+
+    /// Waits until the keys of these members are back, unless they cannot return. No names stand for all.
+    pub(super) async fn await_return(
+        &self,
+        names: &BTreeSet<String>,
+        progress: impl FnMut(&Progress),
+    ) -> Result<Report, RebalanceError> {
+        let is_pending = |nodes: &ViewNodes, it: &Move| {
+            let is_meant = names.is_empty() || names.contains(&it.name);
+            is_meant && nodes.will_return(&it.name)
+        };
+        self.wait_while(is_pending, progress).await
     }
 
     /// Waits until no automatic change is in progress.
@@ -34,7 +46,8 @@ impl Rebalancer {
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
         let _resume = Resume::on_return();
-        self.wait_while(|_| false, progress).await
+        self.wait_while(|nodes, _| nodes.view.is_automatic_change(), progress)
+            .await
     }
 
     /// Like [`Self::refreshed`], but waits for the end of an automatic change.
@@ -46,21 +59,20 @@ impl Rebalancer {
         Ok(self.leases.nodes())
     }
 
-    /// The router's reconciler does the work.
+    /// Waits while a move is pending. The router's reconciler does the work.
     async fn wait_while(
         &self,
-        is_pending: impl Fn(&ViewNodes) -> bool,
+        is_pending: impl Fn(&ViewNodes, &Move) -> bool,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
         let (began, mut nodes) = (clock::now(), self.refreshed().await?);
         let (from, mut expected_by) = (nodes.view.id(), began);
         loop {
-            let (now, view, due) = (clock::now(), nodes.view.id(), *nodes.failover_due.lock());
-            let (elapsed, is_moving) = (
-                now.saturating_since(began),
-                nodes.view.is_automatic_change(),
-            );
-            if !is_moving && !is_pending(&nodes) {
+            let (now, view) = (clock::now(), nodes.view.id());
+            let elapsed = now.saturating_since(began);
+            let moves = nodes.pending_moves();
+            let moves: Vec<_> = moves.iter().filter(|it| is_pending(&nodes, it)).collect();
+            if moves.is_empty() {
                 return Ok(Report {
                     from,
                     to: view,
@@ -68,6 +80,9 @@ impl Rebalancer {
                     retired: Vec::new(),
                 });
             }
+            // A change that should have begun may be blocked.
+            let is_on_time = |it: &&&Move| nodes.view.next().is_some() || now < it.starts_at;
+            let due = moves.iter().filter(is_on_time).map(|it| it.ends_at).max();
             let due = due.filter(|&due| now < due);
             expected_by = due.unwrap_or(expected_by);
             if now
@@ -77,8 +92,7 @@ impl Rebalancer {
             {
                 return Err(RebalanceError::FailoverBlocked { view });
             }
-            let change = nodes.view.max_ttl() * u32::from(!is_moving);
-            let remaining = due.map(|due| due.saturating_since(now) + change);
+            let remaining = due.map(|due| due.saturating_since(now));
             progress(&Progress {
                 phase: Phase::Failover,
                 view,

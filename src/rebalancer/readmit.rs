@@ -18,7 +18,8 @@ impl Rebalancer {
     ///
     /// The call succeeds once all of `nodes` serve the view or, if `nodes` is empty, once every
     /// reachable member does. A member that becomes unreachable during its quarantine gets the blocked
-    /// timeout to return. `progress` reports the remaining time.
+    /// timeout to return. `progress` reports the remaining time. With automatic failover, the call also
+    /// waits until the keys of those members are back.
     ///
     /// In quorum mode, the call waits another `max_ttl` if a member is readmitted during the call,
     /// but not for one that was readmitted earlier. By then keep-alive has restored held leases on
@@ -46,13 +47,19 @@ impl Rebalancer {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
         }
         let mut report = Executor::new(self, &view_nodes, Goal::Keep)
-            .readmitting(nodes, view_nodes.handles())
+            .readmitting(nodes.clone(), view_nodes.handles())
             .await
             .run(&mut progress)
             .await?;
         let view = self.leases.membership.read(|nodes| Arc::clone(&nodes.view));
         if has_readmissions(&view_nodes.view, &view) {
-            self.wait_for_renewals(&view, &mut report, progress).await?;
+            self.wait_for_renewals(&view, &mut report, &mut progress)
+                .await?;
+        }
+        if view.topology().failover() {
+            let returned = self.await_return(&nodes, progress).await?;
+            report.to = returned.to;
+            report.elapsed += returned.elapsed;
         }
         Ok(report)
     }

@@ -155,10 +155,11 @@ impl Rebalancer {
             refuse_evicting(servers, "be sealed")?;
             let mut reports = reports(view_nodes.handles(), &snapshot).await;
             update_watch(&mut watch, view, &names, &mut reports);
-            let proposer = random::unique_id();
+            let (proposer, away) = (random::unique_id(), keys_away(&view_nodes, &names));
             let blockers =
                 match next_seal_step(view, &targets, &reports, Ballot { round, proposer }) {
                     SealStep::Done(age) => return Ok(self.sealed(view, &targets, &snapshot, age)),
+                    SealStep::Seal(_) if !away.is_empty() => away.clone(),
                     SealStep::Seal(seal) => {
                         check_rights(&view_nodes, &targets).await?;
                         let (age, began) = (seal.sealed_for(), clock::now());
@@ -196,7 +197,7 @@ impl Rebalancer {
             // While all members serve this view, skip the refresh. Its backoff would leave gaps
             // between the polls.
             let are_all_serving = blockers.iter().all(|(_, why)| why.remaining().is_some());
-            current = are_all_serving.then(|| Arc::clone(&view_nodes));
+            current = (are_all_serving && away.is_empty()).then(|| Arc::clone(&view_nodes));
             wait.check(view, blockers, !snapshot.can_vote(view))?;
             let next_poll = clock::now() + POLL_INTERVAL;
             clock::sleep_until(wait.deadline.map_or(next_poll, |end| end.min(next_poll))).await;
@@ -295,6 +296,14 @@ impl Rebalancer {
             None => Ok(view_nodes),
         }
     }
+}
+
+/// Returns the other members whose keys are on their way back. A restart could stop those keys again.
+fn keys_away(nodes: &ViewNodes, targets: &BTreeSet<String>) -> Vec<(String, SealBlocker)> {
+    let moves = nodes.pending_moves().into_iter();
+    let others = moves.filter(|it| !targets.contains(&it.name));
+    let left = |ends_at: Instant| SealBlocker::Settling(ends_at.saturating_since(clock::now()));
+    others.map(|it| (it.name, left(it.ends_at))).collect()
 }
 
 /// Returns `named` plus the nodes that would stop with them, as hash slots of the same server.

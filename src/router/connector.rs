@@ -118,6 +118,9 @@ impl Connector {
         if let Some(step) = first_step {
             step.follow_up(Arc::clone(&leases.membership), &leases.executor);
         }
+        if options.readmits {
+            readmission::stay_for_failover(&leases.membership, &leases.executor);
+        }
         let in_effect = config.router.clone().key_prefix(registry.key_prefix());
         leases.set_connected(in_effect.reserved_keys());
         // The shutdown of a runtime cannot wait for its own tasks.

@@ -401,53 +401,92 @@ mod of_readers {
 }
 
 #[tokio::test]
-async fn a_wait_counts_from_the_first_request_for_its_nonce_and_placeholder() {
-    let quarantine = |from: Option<&str>, to: &str| Request::Quarantine {
-        expected_nonce: from.map(Into::into),
+async fn timers_run_as_specified() {
+    const STEP: std::time::Duration = std::time::Duration::from_secs(10 * 3600);
+    let view = ringlock::ViewId {
+        epoch: 1,
+        digest: 1,
+    };
+    let timers = |view, start: &str, stop: &str| Request::Timers {
+        view,
+        update: Box::new(ringlock::proto::node::timer_table::TimerUpdate {
+            start: start.split_whitespace().map(Into::into).collect(),
+            stop: stop.split_whitespace().map(Into::into).collect(),
+        }),
+    };
+    let quarantine = Request::Quarantine {
+        expected_nonce: None,
         expected_view: None,
-        nonce: to.into(),
+        nonce: "n".into(),
     };
-    let waited = |nonce: &str, placeholder: Option<&str>| Request::Waited {
-        nonce: nonce.into(),
-        placeholder: placeholder.map(Into::into),
+    let adopt = Request::Adopt {
+        view,
+        document: "\"n\"".into(),
+        nonce: "n".into(),
     };
-    let hours = |reply| match reply {
-        Reply::PriorState(past) => past.quarantined_for.map(|it| it.as_secs() / 3600),
-        _ => None,
-    };
-    // An hour passes after each request.
+    let many: Vec<_> = (1_000..2_030).map(|it| it.to_string()).collect();
+    let kept: Vec<_> = many[6..].iter().map(|it| format!("{it}=0")).collect();
+    let kept = kept.join(" ");
+    // Ten hours pass after each request.
     let steps = [
-        (quarantine(None, "n1"), None),
-        (waited("other", Some("p1")), None),
-        (waited("n1", Some("p1")), Some(0)),
-        (waited("n1", None), Some(3)),
-        (waited("n1", Some("p1")), Some(2)),
-        (waited("n1", Some("p2")), Some(0)),
-        (quarantine(Some("n1"), "n2"), None),
-        (waited("n2", Some("p2")), Some(0)),
+        (quarantine, None),
+        (timers(view, "early", ""), None),
+        (adopt, None),
+        (timers(view, "a:1 a:2 b", ""), Some("a:1=0 a:2=0 b=0")),
+        (
+            timers(ringlock::ViewId { epoch: 2, ..view }, "c", "a"),
+            None,
+        ),
+        (timers(view, "a:2 d", "a:"), Some("a:2=20 b=20 d=0")),
+        (timers(view, "b", ""), Some("b=30 d=10")),
+        (timers(view, &many.join(" "), ""), Some(&*kept)),
     ];
+    let hours = |reply| {
+        let Reply::Timers(report) = reply else {
+            return None;
+        };
+        assert!(report.accepts_writes);
+        let ages = report.ages?.into_iter();
+        let ages: Vec<_> = ages
+            .map(|(name, age)| format!("{name}={}", age.as_secs() / 3600))
+            .collect();
+        Some(ages.join(" "))
+    };
     for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &FORGETFUL);
         let node = RedisNode::new(&server.url(), RedisOptions::default()).expect("a node");
         let mut table = ringlock::proto::node::lock_table::LockTable::new("run");
-        for ((request, expected), hour) in steps.iter().zip(0..) {
-            let specified = table.apply(
-                ringlock::Instant::from_nanos(hour * 3_600_000_000_000),
-                request,
-            );
-            let found = ask(&node, request.clone(), REQUEST_TIMEOUT)
-                .await
-                .expect("a reply");
-            assert_eq!(
-                [specified, found].map(hours),
-                [*expected; 2],
-                "{edition:?}, hour {hour}"
-            );
-            for field in ["since", "excluded_at"] {
-                redis::Cmd::hincr("ringlock!m", field, -3_600_000)
-                    .exec(&mut server.client())
-                    .expect("HINCRBY");
+        for ((request, expected), step) in steps.iter().zip(0..) {
+            let specified = table.apply(ringlock::Instant::default() + STEP * step, request);
+            let found = ask(&node, request.clone(), REQUEST_TIMEOUT).await;
+            for reply in [specified, found.expect("a reply")] {
+                assert_eq!(
+                    hours(reply).as_deref(),
+                    *expected,
+                    "{edition:?}, step {step}"
+                );
             }
+            server.age_timers(STEP);
+        }
+        // Redis 6.2 does not apply the second setting to scripts.
+        let count = if edition == Edition::Redis62 { 1 } else { 2 };
+        for &setting in &["maxmemory", "min-replicas-to-write"][..count] {
+            let set = |value| {
+                redis::cmd("CONFIG")
+                    .arg(("SET", setting, value))
+                    .exec(&mut server.client())
+            };
+            set(1).expect("CONFIG");
+            let found = ask(&node, timers(view, setting, ""), REQUEST_TIMEOUT).await;
+            let Ok(Reply::Timers(report)) = found else {
+                panic!("{edition:?}: {found:?}")
+            };
+            assert!(!report.accepts_writes, "{edition:?}, {setting}");
+            assert_eq!(
+                report.ages.expect("timers").contains_key(setting),
+                setting == "maxmemory"
+            );
+            set(0).expect("CONFIG");
         }
     }
 }

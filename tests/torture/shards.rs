@@ -1,8 +1,11 @@
-//! The `shards` preset: automatic failover under deaths, freezes, returns and one-sided partitions.
+//! The `shards` preset: automatic failover under deaths, freezes, refusals, crash loops, stepped clocks and
+//! one-sided partitions.
 //!
 //! A run is a series of rounds with new servers. A round begins with one event, whose effect on availability
-//! is checked, and goes on with overlapping random faults. No leases may overlap and no fence may fall.
+//! is checked, and goes on with overlapping random faults. No leases may overlap and no fence may fall. In every other
+//! series of events, only short jobs use the cluster.
 
+mod events;
 mod holds;
 
 use std::sync::Arc;
@@ -10,15 +13,18 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use ringlock::Router;
 use ringlock::node::redis::{RedisNode, RedisOptions};
 use ringlock::proto::membership::transition::{Action, Goal, Transition, adopt};
 use ringlock::rebalancer::View;
-use ringlock::{Init, Router};
 use ringlock_test_support::proxy::{Mode, Proxy};
+use ringlock_test_support::shim::{self, Shim};
 use ringlock_test_support::{RedisServer, eventually, name, node};
+use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use self::events::EVENTS;
 use self::holds::{Holds, Verdict};
 use crate::settings::Settings;
 
@@ -38,22 +44,30 @@ enum Fault {
     Isolation,
     /// The last router gets no replies from this node.
     BadLink,
+    Full,
+    ReadOnly,
+    /// The server restarts empty, and then its clock is stepped ahead.
+    SteppedRestart,
 }
 
-const FAULTS: [Fault; 4] = [
+const FAULTS: [Fault; 7] = [
     Fault::Death,
     Fault::Freeze,
     Fault::Isolation,
     Fault::BadLink,
+    Fault::Full,
+    Fault::ReadOnly,
+    Fault::SteppedRestart,
 ];
 
 struct Round {
     servers: Vec<RedisServer>,
+    clocks: Vec<Shim>,
     /// By router, then by node.
     links: Vec<Vec<Proxy>>,
-    routers: Vec<Router>,
     holds: Arc<Holds>,
     _load: JoinSet<()>,
+    _directory: TempDir,
 }
 
 /// Runs rounds with consecutive seeds for the length of the run.
@@ -61,10 +75,12 @@ struct Round {
 pub(crate) async fn run(settings: &Settings) {
     let (started, mut grants, mut seed) = (Instant::now(), 0, settings.seed);
     while started.elapsed() < settings.length {
-        let (fault, nodes) = (FAULTS[seed as usize % 4], [3, 5, 4][seed as usize % 3]);
-        println!("seed {seed}, {nodes} nodes, first event: {fault:?}");
-        let mut round = Round::start(nodes).await;
-        round.check_event(fault).await;
+        let event = EVENTS[seed as usize % EVENTS.len()];
+        let has_jobs = seed as usize / EVENTS.len() % 2 == 1;
+        let nodes = [3, 5, 4][seed as usize % 3];
+        println!("seed {seed}, {nodes} nodes, short jobs: {has_jobs}, first event: {event:?}");
+        let mut round = Round::start(nodes, has_jobs).await;
+        round.check_event(event, has_jobs).await;
         round
             .inject_random_faults(StdRng::seed_from_u64(seed))
             .await;
@@ -75,44 +91,83 @@ pub(crate) async fn run(settings: &Settings) {
     println!("{grants} grants, with no overlap or falling fence");
 }
 
+/// Connects a router through these links.
+async fn connect_router(urls: &[String]) -> ringlock::Result<Router> {
+    let builder = Router::builder()
+        .failover()
+        .shared_leases()
+        .override_replicas("quorum/", 3)
+        .permits("sharded/", 1)
+        .permits("quorum/", 1)
+        .ttl(TTL)
+        .node_timeout(Duration::from_millis(500))
+        .configure(|config| (config.router.max_ttl, config.router.view_lease) = (TTL, TTL));
+    // A node that is given by URL would fall back to the address in the view, another router's link.
+    let nodes = urls.iter().enumerate();
+    let builder = nodes.fold(builder, |builder, (index, url)| {
+        builder.custom_node(name(index), Arc::new(connect(url)))
+    });
+    builder.connect().await
+}
+
 impl Round {
-    async fn start(nodes: usize) -> Self {
-        let servers: Vec<_> = (0..nodes).map(|_| RedisServer::start()).collect();
+    async fn start(nodes: usize, has_jobs: bool) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let library = shim::compile(directory.path()).expect("a C compiler");
+        let clock = |node| Shim::new(library.clone(), directory.path().join(name(node)));
+        let clocks: Vec<_> = (0..nodes).map(clock).collect();
+        let servers = clocks
+            .iter()
+            .map(|it| RedisServer::start_in(it.environment()));
+        let servers: Vec<_> = servers.collect();
         let link = |server: &RedisServer| Proxy::in_mode(server.socket(), Mode::Pass);
         let links: Vec<Vec<_>> = (0..ROUTERS)
             .map(|_| servers.iter().map(link).collect())
             .collect();
+        let urls: Vec<Vec<_>> = links
+            .iter()
+            .map(|it| it.iter().map(Proxy::url).collect())
+            .collect();
         let mut routers = Vec::new();
-        for own in &links {
-            let builder = Router::builder()
-                .failover()
-                .init(Init::Now)
-                .shared_leases()
-                .override_replicas("quorum/", 3)
-                .permits("sharded/", 1)
-                .permits("quorum/", 1)
-                .ttl(TTL)
-                .node_timeout(Duration::from_millis(500))
-                .configure(|config| (config.router.max_ttl, config.router.view_lease) = (TTL, TTL));
-            // A node that is given by URL would fall back to the address in the view, another router's link.
-            let builder = own
-                .iter()
-                .enumerate()
-                .fold(builder, |builder, (index, it)| {
-                    builder.custom_node(name(index), Arc::new(connect(&it.url())))
-                });
-            routers.push(builder.connect().await.unwrap());
+        for own in &urls {
+            routers.push(connect_router(own).await.unwrap());
         }
-        let (holds, load) = Holds::start(&routers);
+        let (holds, load) = if has_jobs {
+            Holds::start_jobs(&routers[0], urls)
+        } else {
+            Holds::start(&routers)
+        };
+        drop(routers);
         let round = Self {
             servers,
+            clocks,
             links,
-            routers,
             holds,
             _load: load,
+            _directory: directory,
         };
         round.wait_until_home().await;
         round
+    }
+
+    /// Returns the newest view of the servers after the first, without taking part in the cluster.
+    fn view(&self) -> View {
+        let read = |server: &RedisServer| {
+            let mut read = redis::pipe();
+            read.atomic().get("ringlock!id").hget("ringlock!m", "doc");
+            let (id, document): (String, String) = read.query(&mut server.client()).ok()?;
+            View::read(id.parse().ok()?, &document).ok()
+        };
+        let views = self.servers[1..].iter().filter_map(read);
+        views.max_by_key(View::id).expect("a served view")
+    }
+
+    fn order(&self, node: usize, command: &[&str]) {
+        let mut client = self.servers[node].client();
+        redis::cmd(command[0])
+            .arg(&command[1..])
+            .exec(&mut client)
+            .unwrap();
     }
 
     fn set(&mut self, fault: Fault, node: usize, is_on: bool) {
@@ -122,6 +177,13 @@ impl Round {
             (Fault::Death, false) => self.servers[node].spawn(),
             (Fault::Freeze, true) => self.servers[node].freeze(),
             (Fault::Freeze, false) => self.servers[node].thaw(),
+            (Fault::Full, true) => self.order(node, &["CONFIG", "SET", "maxmemory", "1"]),
+            (Fault::Full, false) => self.order(node, &["CONFIG", "SET", "maxmemory", "0"]),
+            // Nothing listens on port 0.
+            (Fault::ReadOnly, true) => self.order(node, &["REPLICAOF", "127.0.0.1", "0"]),
+            (Fault::ReadOnly, false) => self.order(node, &["REPLICAOF", "NO", "ONE"]),
+            (Fault::SteppedRestart, true) => self.servers[node].restart(),
+            (Fault::SteppedRestart, false) => self.clocks[node].step(60_000),
             (Fault::BadLink, _) => self.links[ROUTERS - 1][node].set(mode(Mode::Deaf)),
             (Fault::Isolation, _) => {
                 for (router, links) in self.links.iter().enumerate() {
@@ -136,10 +198,11 @@ impl Round {
     }
 
     async fn wait_for_view(&self, what: &str, is_due: impl Fn(&View) -> bool) {
-        eventually(STEP_TIMEOUT, what, || is_due(&self.routers[1].view())).await;
+        eventually(STEP_TIMEOUT, what, || is_due(&self.view())).await;
     }
 
     async fn wait_until_home(&self) {
+        self.holds.wait_for_every_key(STEP_TIMEOUT).await;
         self.wait_for_view("all keys are back", |it| {
             it.out().is_empty() && it.next().is_none()
         })
@@ -147,33 +210,12 @@ impl Round {
         self.holds.wait_for_every_key(STEP_TIMEOUT).await;
     }
 
-    /// Applies `fault` to the first node, and ends it once the cluster has reacted.
-    async fn check_event(&mut self, fault: Fault) {
-        let epoch = self.routers[1].view().id().epoch;
-        self.set(fault, 0, true);
-        if fault == Fault::BadLink {
-            self.wait_for_view("two alarms are vetoed", |view| {
-                assert!(view.out().is_empty(), "a healthy node went out");
-                view.id().epoch >= epoch + 4
-            })
-            .await;
-            return self.set(fault, 0, false);
-        }
-        self.wait_for_view("the node is out", |it| it.out().contains(&name(0)))
-            .await;
-        self.holds.wait_for_every_key(STEP_TIMEOUT).await;
-        self.set(fault, 0, false);
-        let losses = self.holds.losses();
-        self.wait_until_home().await;
-        assert_eq!(self.holds.losses(), losses, "the return has cost leases");
-    }
-
-    /// Has up to two faults at a time, on different nodes.
+    /// Has up to two faults at a time, on different nodes. Steps no clock, which is unsafe while a server grants.
     async fn inject_random_faults(&mut self, mut random: StdRng) {
         let (mut node, mut active) = (0, Vec::new());
         for _ in 0..RANDOM_FAULTS {
             node = (node + random.random_range(1..self.servers.len())) % self.servers.len();
-            let fault = FAULTS[random.random_range(0..FAULTS.len())];
+            let fault = FAULTS[random.random_range(0..FAULTS.len() - 1)];
             self.set(fault, node, true);
             if let Some((fault, node)) = active.pop() {
                 sleep(TTL.mul_f64(random.random())).await;
@@ -189,7 +231,7 @@ impl Round {
 
     /// Ends the joint phase after only `max_ttl`, by the false promise that no client reaches the first node.
     async fn cut_the_wait_short(&self) {
-        let view = self.routers[1].view();
+        let view = self.view();
         let mut transition =
             Transition::new(Goal::Keep, Arc::new(View::clone(&view))).with_fenced([name(0)]);
         transition.set_wanted_out(Some(view.target_out().clone()));
@@ -224,7 +266,7 @@ fn connect(url: &str) -> RedisNode {
 }
 
 async fn isolate_a_holder(is_wait_shortened: bool) -> Verdict {
-    let mut round = Round::start(3).await;
+    let mut round = Round::start(3, false).await;
     round.set(Fault::Isolation, 0, true);
     round
         .wait_for_view("the failover begins", View::is_automatic_change)

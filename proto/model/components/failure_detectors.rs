@@ -3,10 +3,12 @@
 
 use std::sync::Arc;
 
-use ringlock_proto::membership::failover::{Contact, Detector};
+use ringlock_proto::membership::failover::{Contact, Detector, MemberPoll};
+use ringlock_proto::membership::timers::Timers;
 use ringlock_proto::membership::transition::{Action, Goal, Transition};
-use ringlock_proto::membership::view::View;
+use ringlock_proto::membership::view::{Names, View};
 use ringlock_proto::node::message::NodeStatus;
+use ringlock_proto::node::timer_table::{TimerTable, TimerUpdate};
 
 use crate::engine::cluster::{ONE_NODE, Plan, name};
 use crate::engine::scenario::{at, span};
@@ -15,7 +17,7 @@ use crate::engine::scenario::{at, span};
 pub(crate) enum Mutant {
     /// No router rolls a change back.
     NoVeto,
-    /// A router forgets its false alarms.
+    /// The routers keep no record.
     NoBackOff,
     /// A member returns as soon as it serves.
     ReturnsEarly,
@@ -36,57 +38,125 @@ const SECONDS: u8 = 80;
 /// The patience, the wait of P3, and a poll after each.
 const FAILOVER_SECONDS: u8 = 12;
 
+#[derive(Clone)]
+struct Process {
+    detector: Detector,
+    transition: Transition,
+}
+
+/// The state of the nodes, which all have the same timers.
+struct Nodes {
+    view: Arc<View>,
+    timers: TimerTable,
+}
+
+impl Nodes {
+    fn ask(&mut self, second: u8, update: &TimerUpdate) -> Timers {
+        let ages = self.timers.apply(at(second), update);
+        Timers::agreed(&self.view, self.view.indices().map(|it| (it, &ages))).unwrap()
+    }
+}
+
+impl Process {
+    fn new(view: &Arc<View>) -> Self {
+        Self {
+            detector: Detector::new(Arc::clone(view)),
+            transition: Transition::new(Goal::Keep, Arc::clone(view)),
+        }
+    }
+
+    /// Returns the members that should be out.
+    fn poll(
+        &mut self,
+        mutant: Option<Mutant>,
+        second: u8,
+        nodes: &mut Nodes,
+        polls: &[MemberPoll],
+    ) -> Option<Names> {
+        let (now, view) = (at(second), Arc::clone(&nodes.view));
+        self.transition.on_view_decided(Arc::clone(&view));
+        for (node, poll) in polls.iter().enumerate() {
+            let status = (poll.contact == Contact::Serving).then(|| serving(&view, node));
+            self.transition.on_status(now, name(node), status);
+        }
+        if let Some(update) = self.transition.timer_update(now) {
+            self.transition.on_timers(now, nodes.ask(second, &update));
+        }
+        self.detector.on_poll(&view, now, polls);
+        if mutant != Some(Mutant::NoBackOff) {
+            self.detector
+                .on_timers(now, nodes.ask(second, &TimerUpdate::default()));
+            if let Some(update) = self.detector.timer_update(now) {
+                self.detector.on_timers(now, nodes.ask(second, &update));
+            }
+        }
+        let is_early = mutant == Some(Mutant::ReturnsEarly) && !view.out().is_empty();
+        self.detector
+            .verdict(now + span(7) * u32::from(is_early))
+            .out
+    }
+}
+
 /// Returns the view after each second. `reaches` gets the second, a router and a node.
 fn run(
     mutant: Option<Mutant>,
     plan: Plan,
     reaches: impl Fn(u8, usize, usize) -> bool,
 ) -> Vec<Arc<View>> {
+    run_with_lives(mutant, plan, SECONDS, |second, router, node| {
+        let life = reaches(second, router, node).then_some(0);
+        life.map_or(MemberPoll::SILENT, |life| answer(Contact::Serving, life))
+    })
+}
+
+/// Like [`run`], but each router is replaced by a new process after `life` seconds.
+fn run_with_lives(
+    mutant: Option<Mutant>,
+    plan: Plan,
+    life: u8,
+    poll: impl Fn(u8, usize, usize) -> MemberPoll,
+) -> Vec<Arc<View>> {
     let nonces = plan.nonces(&plan, |node| name(node).into());
-    let mut view = Arc::new(View::stable(1, plan.topology().with_failover(true), &nonces).unwrap());
-    let mut connected = Detector::new(Arc::clone(&view));
-    plan.homes()
-        .for_each(|node| connected.on_reply(name(node), at(0)));
-    let mut routers = vec![(connected, Transition::new(Goal::Keep, Arc::clone(&view))); ROUTERS];
+    let view = Arc::new(View::stable(1, plan.topology().with_failover(true), &nonces).unwrap());
+    let mut routers = vec![Process::new(&view); ROUTERS];
+    let mut nodes = Nodes {
+        view,
+        timers: TimerTable::default(),
+    };
     let mut step = |second| {
-        for (router, (detector, transition)) in routers.iter_mut().enumerate() {
-            if mutant == Some(Mutant::NoBackOff) && *transition.view() != view {
-                *detector = Detector::new(Arc::clone(&view));
-                plan.homes()
-                    .for_each(|node| detector.on_reply(name(node), at(0)));
+        for (router, process) in routers.iter_mut().enumerate() {
+            if second % life == 0 {
+                *process = Process::new(&nodes.view);
             }
-            transition.on_view_decided(Arc::clone(&view));
-            let poll = |node| {
-                let is_up = reaches(second, router, node);
-                transition.on_status(at(second), name(node), is_up.then(|| serving(&view, node)));
-                if is_up {
-                    Contact::Serving
-                } else {
-                    Contact::Silent
-                }
-            };
-            detector.on_poll(
-                &view,
-                at(second),
-                &plan.homes().map(poll).collect::<Vec<_>>(),
-            );
-            let is_early = mutant == Some(Mutant::ReturnsEarly) && !view.out().is_empty();
-            let out = detector
-                .verdict(at(second) + span(7) * u32::from(is_early))
-                .out;
-            transition.set_wanted_out(out.filter(|out| match mutant {
-                Some(Mutant::NoVeto) => out != view.out(),
-                Some(Mutant::OnlyProposerFinishes) => out != view.target_out() || router == 0,
-                _ => true,
-            }));
-            if let Action::Propose(next) = transition.next(at(second), || "unused".into()).unwrap()
-            {
-                view = Arc::from(next);
+            let polls: Vec<_> = plan
+                .homes()
+                .map(|node| poll(second, router, node))
+                .collect();
+            let out = process.poll(mutant, second, &mut nodes, &polls);
+            process
+                .transition
+                .set_wanted_out(out.filter(|out| match mutant {
+                    Some(Mutant::NoVeto) => out != nodes.view.out(),
+                    Some(Mutant::OnlyProposerFinishes) => {
+                        out != nodes.view.target_out() || router == 0
+                    }
+                    _ => true,
+                }));
+            let next = process.transition.next(at(second), || "unused".into());
+            if let Action::Propose(next) = next.unwrap() {
+                nodes.view = Arc::from(next);
             }
         }
-        Arc::clone(&view)
+        Arc::clone(&nodes.view)
     };
     (0..SECONDS).map(&mut step).collect()
+}
+
+fn answer(contact: Contact, life: u8) -> MemberPoll {
+    MemberPoll {
+        contact,
+        life: Some(life.into()),
+    }
 }
 
 fn serving(view: &View, node: usize) -> NodeStatus {
@@ -202,4 +272,108 @@ fn one_bad_link_does_not_keep_a_recovered_node_out() {
         node > 0 || second > 15 && router > 0
     });
     assert!(views.last().unwrap().out().is_empty() && epochs(&views) <= 10);
+}
+
+/// The lives of processes: jobs, and services.
+const LIVES: [u8; 3] = [2, 5, SECONDS];
+
+/// Runs routers that all see the first node as `first` says.
+fn run_first_node(life: u8, first: impl Fn(u8) -> MemberPoll) -> Vec<Arc<View>> {
+    run_with_lives(None, DETECTORS, life, |second, _, node| match node {
+        0 => first(second),
+        _ => answer(Contact::Serving, 0),
+    })
+}
+
+fn is_out(view: &View) -> bool {
+    view.next().is_none() && view.out().contains(name(0))
+}
+
+#[test]
+fn any_processes_fail_over_a_node_that_cannot_grant_and_return_it() {
+    for life in LIVES {
+        for failure in [Contact::Silent, Contact::Refusing, Contact::Unusable] {
+            let views = run_first_node(life, |second| {
+                answer(
+                    if (4..30).contains(&second) {
+                        failure
+                    } else {
+                        Contact::Serving
+                    },
+                    0,
+                )
+            });
+            // A credit is a tenth shorter than the time on the servers, and a new process starts its patience anew.
+            let out =
+                &views[usize::from(4 + FAILOVER_SECONDS + 2)..=usize::from(30 + DETECTORS.max_ttl)];
+            assert!(out.iter().all(|it| is_out(it)), "{life} {failure:?}");
+            assert!(views.last().unwrap().out().is_empty() && epochs(&views) == 4);
+        }
+    }
+}
+
+#[test]
+fn the_jobs_behind_one_bad_link_share_their_back_off() {
+    for life in LIVES {
+        let views = run_with_lives(None, DETECTORS, life, |_, router, node| {
+            match (router, node) {
+                (0, 0) => MemberPoll::SILENT,
+                _ => answer(Contact::Serving, 0),
+            }
+        });
+        assert!(views.iter().all(|it| it.out().is_empty()) && epochs(&views) == 4);
+    }
+}
+
+#[test]
+fn neither_an_outage_nor_a_bad_link_delays_the_next_failover() {
+    for death in 10..40 {
+        let is_down = |second| (2..6).contains(&second) || second >= death;
+        let after_outage = run(None, DETECTORS, |second, _, node| {
+            node > 0 || !is_down(second)
+        });
+        let after_alarms = run(None, DETECTORS, |second, router, node| {
+            node > 0 || router > 0 && second < death
+        });
+        for views in [after_outage, after_alarms] {
+            assert!(
+                is_out(&views[usize::from(death + FAILOVER_SECONDS)]),
+                "{death}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_crash_loop_costs_one_failover() {
+    for life in LIVES {
+        // A durable server is down for 4 s of every 8 s. Another one restarts empty at once.
+        let durable = run_first_node(life, |second| match second % 8 {
+            0..4 => MemberPoll::SILENT,
+            _ => answer(Contact::Serving, second / 8),
+        });
+        let empty = run_first_node(life, |second| answer(Contact::Empty, second / 8));
+        for views in [durable, empty] {
+            let from_third_crash = &views[usize::from(16 + FAILOVER_SECONDS + 2)..];
+            assert!(from_third_crash.iter().all(|it| is_out(it)), "{life}");
+        }
+    }
+}
+
+#[test]
+fn a_node_rests_during_its_quarantine() {
+    let views = run_first_node(SECONDS, |second| match second {
+        0..3 => MemberPoll::SILENT,
+        3..14 => answer(Contact::Empty, 1),
+        _ => answer(Contact::Serving, 1),
+    });
+    assert!(is_out(&views[13]) && views[14].is_automatic_change());
+}
+
+#[test]
+fn no_node_goes_out_if_all_are_full() {
+    let views = run_with_lives(None, DETECTORS, SECONDS, |_, _, _| {
+        answer(Contact::Refusing, 0)
+    });
+    assert_eq!(epochs(&views), 0);
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::membership::paxos::{BallotOutcome, Outgoing, Proposal, Proposer};
+use ringlock_proto::membership::timers::Timers;
 use ringlock_proto::membership::transition::{Action, Goal, Transition};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
@@ -23,7 +24,7 @@ use crate::engine::faults;
 use crate::engine::mutations;
 use crate::engine::planned_restarts;
 use crate::engine::properties::{Claim, Seen};
-use crate::engine::scenario::{Aim, Mutant, at};
+use crate::engine::scenario::{Aim, Mutant, at, span};
 use crate::engine::world::{Explored, World};
 
 /// How long prepared spares have been in quarantine.
@@ -208,20 +209,48 @@ impl Explored {
                 .set_wanted_out(Some(nodes.iter().map(|&it| name(it).into()).collect()));
         }
         if self.scenario.has_short_lives {
-            self.ask_waited(world, &mut coordinator.transition);
+            self.ask_timers(world, &mut coordinator.transition);
         }
         coordinator.has_read_nodes = !self.scenario.is_eager;
         world.coordinators[who] = Shared::new(coordinator);
     }
 
-    fn ask_waited(&self, world: &mut World, transition: &mut Transition) {
+    fn ask_timers(&self, world: &mut World, transition: &mut Transition) {
         let (tick, now) = (world.tick, mutations::coordinator_clock(world.tick));
-        for (name, mut request) in transition.wait_queries(now) {
-            if self.scenario.is(Mutant::WholeQuarantineCredited) {
-                request = Request::PriorState;
+        let Some(update) = transition.timer_update(now) else {
+            return;
+        };
+        let (scenario, view) = (&self.scenario, Arc::clone(transition.view()));
+        let request = Request::Timers {
+            view: view.id(),
+            update: Box::new(update),
+        };
+        let mut reports = Vec::new();
+        for node in view.indices() {
+            let home = home_of(&view.member(node).name);
+            if !scenario.hidden.contains(&home)
+                && let Reply::Timers(report) =
+                    world.nodes[home].update(|it| it.apply(at(tick), &request))
+                && let Some(mut ages) = report.ages
+            {
+                for age in ages.values_mut() {
+                    if scenario.stepped_timers == Some(home) {
+                        *age += LONG_AGO;
+                    } else if scenario.is(Mutant::TimerStartedEarly) {
+                        *age = span(tick);
+                    }
+                }
+                reports.push((node, ages));
             }
-            let reply = world.nodes[home_of(&name)].update(|table| table.apply(at(tick), &request));
-            transition.on_waited(now, &name, &reply);
+        }
+        if let Some((_, first)) = reports
+            .first()
+            .filter(|_| scenario.is(Mutant::OneClockCredited))
+        {
+            reports = view.indices().map(|node| (node, first.clone())).collect();
+        }
+        if let Some(timers) = Timers::agreed(&view, reports.iter().map(|(node, it)| (*node, it))) {
+            transition.on_timers(now, timers);
         }
     }
 
@@ -452,13 +481,11 @@ impl Explored {
         let (_, request) = world.orders.remove(position.unwrap());
         let scenario = &self.scenario;
         // The quarantine's start time matters only if a process can resume the wait.
-        let now = at(
-            if scenario.starters.is_empty() && !scenario.has_short_lives {
-                0
-            } else {
-                world.tick
-            },
-        );
+        let now = at(if scenario.starters.is_empty() {
+            0
+        } else {
+            world.tick
+        });
         let is_turned = faults::is_turned(scenario, &world.nodes[order.to]);
         let reply = world.nodes[order.to].update(|table| {
             let obey = |table: &mut LockTable| mutations::obey(scenario, table, now, &request);

@@ -265,6 +265,8 @@ pub(crate) struct Scenario {
     pub(crate) has_refusing_spares: bool,
     /// Whether each observation of a coordinator is made by a new process (M13).
     pub(crate) has_short_lives: bool,
+    /// A node whose clock is stepped ahead as soon as it has started a timer.
+    pub(crate) stepped_timers: Option<usize>,
     /// Whether votes happen at once, with all reachable nodes; if the coordinators
     /// are eager, quarantine takes no time either.
     pub(crate) is_vote_brief: bool,
@@ -524,8 +526,10 @@ pub(crate) enum Mutant {
     NoExclusion,
     /// The wait begins before a majority serves the view that excludes the old server.
     ExclusionUnserved,
-    /// A new process credits the time in quarantine from before the exclusion too.
-    WholeQuarantineCredited,
+    /// A timer runs from before the event that its wait counts from.
+    TimerStartedEarly,
+    /// A new process credits the time of the first node that reports one.
+    OneClockCredited,
     /// The wait after an exclusion leaves out `view_lease`.
     NoViewLeaseAfterExclusion,
     /// The wait of a cluster that restarts leaves out `view_lease`.

@@ -37,6 +37,18 @@ pub(crate) const OUT_AND_BACK: Scenario = Scenario {
     ..TAKEN_OUT
 };
 
+/// No process lives for more than one step of the change, and one server's clock is stepped (M13).
+pub(crate) const SHORT_LIVES_TAKE_OUT: Scenario = Scenario {
+    name: "owner taken out by short-lived processes",
+    has_short_lives: true,
+    stepped_timers: Some(1),
+    view_lease: 1,
+    attempts: [1, 1],
+    prompt: &[0, 1, 2],
+    coverage: &[Seen::Granted, Seen::GrantedLast],
+    ..TAKEN_OUT
+};
+
 /// The cluster starts a new epoch while the owner is out.
 pub(crate) const NEW_EPOCH_WHILE_OUT: Scenario = Scenario {
     name: "new epoch while the owner is out",
@@ -59,6 +71,7 @@ each_holds! {
     #[ignore = "long: scripts/model.sh"]
     an_owner_that_is_taken_out_breaks_no_claim: TAKEN_OUT,
     an_owner_that_returns_breaks_no_claim: OUT_AND_BACK,
+    short_lived_processes_take_an_owner_out: SHORT_LIVES_TAKE_OUT,
     a_new_epoch_breaks_no_claim: NEW_EPOCH_WHILE_OUT,
     #[ignore = "long: scripts/model.sh"]
     a_veto_breaks_no_claim: VETOED,

@@ -36,10 +36,11 @@ pub(crate) const FAILOVER_CONFIRMED: Scenario = Scenario {
     ..FAILOVER
 };
 
-/// No process lives for more than one step of the readmission.
+/// No process lives for more than one step of the readmission, and one server's clock is stepped.
 pub(crate) const SHORT_LIVES: Scenario = Scenario {
     name: "failover, with short-lived processes",
     has_short_lives: true,
+    stepped_timers: Some(1),
     horizon: 3,
     prompt: &[0, 1, 2],
     ..FAILOVER

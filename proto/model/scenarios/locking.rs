@@ -57,6 +57,7 @@ pub(crate) const BASE: Scenario = Scenario {
     is_prepared: false,
     has_refusing_spares: false,
     has_short_lives: false,
+    stepped_timers: None,
     is_vote_brief: true,
     is_eager: true,
     is_spread: true,

@@ -8,4 +8,5 @@ mod obstacle;
 pub mod paxos;
 pub mod raise;
 pub(crate) mod requests;
+pub mod timers;
 pub mod transition;

@@ -41,6 +41,7 @@ use crate::node::message::{
     Accepted, Ballot, FenceCounterId, IfMissing, Incarnation, NodeState, NodeStatus, Nonce,
     PriorState, Reply, Request, Swap, ViewId,
 };
+use crate::node::timer_table::{TimerReport, TimerTable, TimerUpdate};
 use crate::time::Instant;
 
 /// The table is swept when it has grown to twice its size after the last sweep, plus this many
@@ -194,7 +195,7 @@ impl LockTable {
             Request::Status => Reply::Status(self.status()),
             Request::Document => Reply::Document(self.document()),
             Request::PriorState => Reply::PriorState(self.prior_state(now)),
-            Request::Waited { nonce, placeholder } => self.waited(now, nonce, placeholder.as_ref()),
+            Request::Timers { view, update } => self.timers(now, *view, update),
             Request::Quarantine {
                 expected_nonce,
                 expected_view,
@@ -349,22 +350,14 @@ impl LockTable {
         }
     }
 
-    /// Executes WAITED (N20).
-    fn waited(&mut self, now: Instant, nonce: &Nonce, placeholder: Option<&Nonce>) -> Reply {
-        let mut prior = self.prior_state(now);
-        let member = self.member.as_mut().filter(|it| it.nonce == *nonce);
-        prior.quarantined_for = prior.quarantined_for.zip(member).map(|(age, member)| {
-            placeholder.map_or(age, |placeholder| {
-                member.excluded.take_if(|(known, _)| known != placeholder);
-                now.saturating_since(
-                    member
-                        .excluded
-                        .get_or_insert((Arc::clone(placeholder), now))
-                        .1,
-                )
-            })
-        });
-        Reply::PriorState(prior)
+    /// Executes TIMERS (N20).
+    fn timers(&mut self, now: Instant, view: ViewId, update: &TimerUpdate) -> Reply {
+        let serves = self.status().served() == Some(view);
+        let member = self.member.as_mut().filter(|_| serves);
+        Reply::Timers(Box::new(TimerReport {
+            accepts_writes: true,
+            ages: member.map(|it| it.timers.apply(now, update)),
+        }))
     }
 
     /// Executes QUARANTINE (B9). A node that is already quarantined keeps its start time, so a
@@ -390,7 +383,7 @@ impl LockTable {
         self.counters.clear();
         self.member = Some(Member {
             since: Some(before.unwrap_or(now)),
-            excluded: None,
+            timers: TimerTable::default(),
             // T4: a bootstrap must choose a higher epoch, or fences would decrease.
             past: self.member.as_ref().map_or(0, Member::epoch_with_vote),
             nonce: Arc::clone(nonce),
@@ -504,6 +497,7 @@ impl LockTable {
         match &mut self.member {
             Some(member) if member.stamped == *expected => {
                 member.stamped = Arc::clone(&self.incarnation);
+                member.timers = TimerTable::default();
                 Reply::Done
             }
             _ => Reply::Refused(self.status()),

@@ -14,6 +14,7 @@ use serde::{Serialize, Serializer};
 
 use crate::hex;
 use crate::lease::{Holder, Key, Permit, Token, Ttl};
+use crate::node::timer_table::{TimerReport, TimerUpdate};
 
 pub use self::error::{NodeError, NodeErrorKind};
 
@@ -248,13 +249,12 @@ pub enum Request {
     Document,
     /// Return what the node remembers from before it was quarantined.
     PriorState,
-    /// Like `PriorState`, but report how long the node has waited for its readmission (N20).
-    Waited {
-        /// The expected nonce.
-        nonce: Nonce,
-        /// The node's placeholder, which the sender has seen on a majority. The wait counts from the first
-        /// request that names it, instead of from the quarantine.
-        placeholder: Option<Nonce>,
+    /// Change and report the node's timers, and report whether it accepts writes (N20).
+    Timers {
+        /// The view that must be served, or the timers are left alone.
+        view: ViewId,
+        /// The change.
+        update: Box<TimerUpdate>,
     },
     /// Stop serving and take a new nonce, if nonce and view are as expected.
     Quarantine {
@@ -431,6 +431,8 @@ pub enum Reply {
     Document(Option<Arc<str>>),
     /// PAST.
     PriorState(PriorState),
+    /// TIMERS.
+    Timers(Box<TimerReport>),
     /// PREPARE: promised; with the view that the node accepted before, if any.
     Promised(Option<Box<Accepted>>),
     /// PREPARE, ACCEPT: this higher ballot was promised to another proposer.

@@ -5,6 +5,7 @@ pub(crate) mod adoption;
 mod advice;
 mod conflict;
 mod decision;
+mod failover;
 pub(crate) mod key_prefix;
 pub(crate) mod monitor;
 mod state;
@@ -21,13 +22,15 @@ use ringlock::proto::membership::seal::is_sealed;
 use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::{Incarnation, NodeState, NodeStatus};
+use ringlock::proto::node::timer_table::Ages;
 use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, ViewId};
 use serde::Serialize;
 
 pub(crate) use self::advice::Advice;
 pub(crate) use self::conflict::{SPLIT_ADVICE, is_split};
 pub(crate) use self::decision::newest;
-pub(crate) use self::state::{State, failover_note, shutdown_advice};
+pub(crate) use self::failover::FailoverOutlook;
+pub(crate) use self::state::{State, shutdown_advice};
 use crate::output::{Exit, Failure};
 
 /// The reason why in-memory nodes cannot be inspected.
@@ -208,13 +211,19 @@ async fn inspect(server: &Server) -> Result<Inspection<'_>, NodeError> {
         NodeState::Quarantined => (None, inspector.quarantined_for().await?),
         NodeState::Absent => (None, None),
     };
+    let document = Document::parse(document.as_deref());
+    let timers = match &document {
+        Document::View(view) if view.topology().failover() => inspector.timers(&status).await?,
+        _ => Ages::new(),
+    };
     let refusal = inspector.refusal().await?;
     let lock_denial = inspector.lock_denial().await?;
     Ok(Inspection {
         inspector,
         facts,
         status,
-        document: Document::parse(document.as_deref()),
+        document,
+        timers,
         served_for,
         quarantined_for,
         refusal,
@@ -288,6 +297,8 @@ pub(crate) struct Inspection<'a> {
     pub(crate) facts: Facts,
     pub(crate) status: NodeStatus,
     document: Document,
+    /// Read only with automatic failover.
+    timers: Ages,
     /// How long the node has been serving, if it reports that.
     served_for: Option<Duration>,
     /// How long the node has been quarantined or sealed.

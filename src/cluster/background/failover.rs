@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
+use crate::cluster::control::detection;
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::registry::NodeRegistry;
@@ -27,42 +28,34 @@ pub(super) async fn apply_rules(
         *detector = Detector::new(Arc::clone(view));
         return None;
     }
-    let contacts = view.indices().zip(&snapshot.servers);
-    let mut contacts: Vec<_> = contacts
-        .map(|(node, it)| Contact::new(it.status.as_ref(), view.nonce(node)))
-        .collect();
-    for (node, handle) in view.indices().zip(nodes.handles()) {
+    let mut polls = detection::member_polls(view, snapshot);
+    for ((node, handle), poll) in view.indices().zip(nodes.handles()).zip(&mut polls) {
         if handle.reply_time.has_replied() {
             detector.on_reply(&handle.name, nodes.confirmations.seen_at(node));
         }
-    }
-    detector.on_poll(view, snapshot.asked_at, &contacts);
-    let (now, is_stable) = (clock::now(), view.next().is_none());
-    if let Some(out) = detector.verdict(now).out.filter(|_| is_stable) {
-        let returning = view
-            .out()
-            .difference(&out)
-            .filter_map(|name| view.index_of(name));
-        for node in returning {
-            if !is_writable(nodes, node, registry).await {
-                contacts[node.get()] = Contact::Unusable;
-            }
+        let may_return = view.next().is_none() && view.out().contains(&*handle.name);
+        if may_return
+            && poll.contact == Contact::Serving
+            && !is_at_its_address(nodes, node, registry).await
+        {
+            poll.refuse_writes();
         }
-        detector.on_poll(view, snapshot.asked_at, &contacts);
     }
+    detection::observe(detector, view, snapshot, &mut polls).await;
+    detection::update_record(detector, view, snapshot).await;
+    let now = clock::now();
     let verdict = detector.verdict(now);
     let mut is_watching = view.is_automatic_change();
-    for (handle, contact) in nodes.handles().iter().zip(contacts) {
-        let is_silent = contact == Contact::Silent;
-        handle
-            .reply_time
-            .set_silence(is_silent, detector.is_presumed_dead(&handle.name, now));
-        is_watching |= is_silent && !view.out().contains(&*handle.name);
+    for (handle, poll) in nodes.handles().iter().zip(polls) {
+        let is_dead = detector.is_presumed_dead(&handle.name, now);
+        handle.reply_time.set_silence(poll.contact.fails(), is_dead);
+        is_watching |= poll.contact.fails() && !view.out().contains(&*handle.name);
     }
-    *nodes.failover_due.lock() = match verdict.out {
-        Some(_) => Some(transition.joint_phase_end().unwrap_or(now)),
-        None => verdict.changes_at,
-    };
+    let mut moves = detector.outlook(now);
+    if let Some(end) = transition.joint_phase_end() {
+        moves.iter_mut().for_each(|it| it.ends_at = end);
+    }
+    *nodes.moves.lock() = Some(moves);
     transition.set_wanted_out(verdict.out);
     verdict
         .changes_at
@@ -71,15 +64,15 @@ pub(super) async fn apply_rules(
         .min()
 }
 
-/// Returns true if `node` accepts writes (P2), which a server that is out of memory does not. Asks at the
-/// address in the view, because other routers may not know the one that this router uses.
-async fn is_writable(nodes: &ViewNodes, node: NodeIndex, registry: &NodeRegistry) -> bool {
-    let (member, own) = (nodes.view.member(node), nodes.handle(node));
-    let recorded = (own.node.address() != member.address)
+/// Returns true if `node` accepts writes at its address in the view. Other routers may not know the
+/// one that this router uses.
+async fn is_at_its_address(nodes: &ViewNodes, node: NodeIndex, registry: &NodeRegistry) -> bool {
+    let member = nodes.view.member(node);
+    let recorded = (nodes.handle(node).node.address() != member.address)
         .then(|| registry.at_new_address(&member.name, &member.address));
     match recorded.unwrap_or(Ok(None)) {
-        Ok(recorded) => recorded.as_ref().unwrap_or(own).node.accepts_writes().await == Ok(true),
-        Err(_) => false,
+        Ok(Some(recorded)) => recorded.node.accepts_writes().await == Ok(true),
+        other => other.is_ok(),
     }
 }
 

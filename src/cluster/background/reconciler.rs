@@ -32,7 +32,7 @@
 //! 1. It is quarantined under a fresh nonce, and grants nothing (M1).
 //! 2. A vote excludes it from the view, in case its previous server still has clients (M2).
 //! 3. The task waits `max_ttl + view_lease` plus a drift margin, so every lost lock has expired.
-//!    The server stores when that wait began, so that a later process can finish it (M13).
+//!    The other members store when that wait began, so that a later process can finish it (M13).
 //! 4. A second vote readmits it, in a new epoch whose fencing tokens exceed all earlier ones.
 //!
 //! A sealed node that restarts with its data normally skips steps 2 and 3 (M8, M9). With
@@ -83,7 +83,6 @@ use crate::cluster::recovery::surveyor::Surveyor;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::decision::{self, Blocker, Caller, Decision, Group, Update};
 use crate::proto::membership::loss_waits::waits_after_loss;
-use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::proto::membership::transition::{Action, Goal, Transition};
 use crate::proto::membership::view::View;
@@ -424,8 +423,7 @@ impl Reconciler {
     /// router must reject the view's key prefix (C12) or `on_data_loss` setting (A3).
     fn follow(&self, view: View) -> Result<NextStep, Error> {
         let handles = self.registry.members(&view)?;
-        // M2: the wait begins only when a poll has found the exclusion on a majority.
-        let has_more = is_exclusion(&view);
+        let has_more = driver::begins_wait(&view);
         Ok(NextStep {
             has_more,
             due: (has_more || view.topology().failover()).then(clock::now),

@@ -1,7 +1,9 @@
 //! Requests for a refresh of the cluster state, and waiting for its result.
 
+use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::clock;
@@ -19,6 +21,19 @@ pub(crate) struct RefreshSignal {
     outcome: watch::Sender<RefreshOutcome>,
     /// Has a receiver while the steps that were due at the connect are being taken (M13).
     first_steps: watch::Sender<()>,
+    /// Has a receiver while a process that exits must wait for steps, including those.
+    exit_steps: watch::Sender<()>,
+    outage_hook: OutageHook,
+}
+
+/// Called when the first attempt fails on a member that may have to fail over.
+#[derive(Default)]
+struct OutageHook(Mutex<Option<Box<dyn FnOnce() + Send>>>);
+
+impl fmt::Debug for OutageHook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OutageHook").finish_non_exhaustive()
+    }
 }
 
 /// The result of a refresh.
@@ -41,6 +56,8 @@ impl Default for RefreshSignal {
             exhausted: AtomicU32::new(0),
             outcome: watch::Sender::default(),
             first_steps: watch::Sender::default(),
+            exit_steps: watch::Sender::default(),
+            outage_hook: OutageHook::default(),
         }
     }
 }
@@ -88,6 +105,27 @@ impl RefreshSignal {
         if self.has_first_steps() {
             clock::within(Some(deadline), self.first_steps.closed()).await;
         }
+    }
+
+    /// Marks steps as running that an exit waits for, until the result is dropped.
+    pub(crate) fn begin_exit_steps(&self) -> watch::Receiver<()> {
+        self.exit_steps.subscribe()
+    }
+
+    pub(crate) async fn await_exit_steps(&self, deadline: Instant) {
+        if !self.exit_steps.is_closed() {
+            clock::within(Some(deadline), self.exit_steps.closed()).await;
+        }
+    }
+
+    pub(crate) fn set_outage_hook(&self, hook: impl FnOnce() + Send + 'static) {
+        *self.outage_hook.0.lock() = Some(Box::new(hook));
+    }
+
+    /// Records that an attempt has failed on a member that may have to fail over.
+    pub(crate) fn on_outage(&self) {
+        let hook = self.outage_hook.0.lock().take();
+        hook.into_iter().for_each(|it| it());
     }
 
     /// Waits for a refresh request. Returns false if none arrives by `due`.

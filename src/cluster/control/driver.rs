@@ -12,6 +12,7 @@ use ringlock_ring::NodeIndex;
 use crate::clock;
 use crate::cluster::control::fan_out::send_all;
 use crate::cluster::control::snapshot::ClusterSnapshot;
+use crate::cluster::control::timers;
 use crate::cluster::nodes::NodeHandle;
 use crate::node::ReplyTo;
 use crate::proto::membership::placeholder::is_exclusion;
@@ -45,7 +46,7 @@ impl Stepped {
 /// A member of an earlier view, with its nonce there.
 pub(crate) type Former = (NodeHandle, Nonce);
 
-/// Records the reports of `handles`, and asks those in quarantine how long they have waited.
+/// Records the reports of `handles`, and starts or reads the timers of the running waits (M13).
 pub(crate) async fn observe(
     transition: &mut Transition,
     handles: &[NodeHandle],
@@ -66,18 +67,15 @@ pub(crate) async fn observe(
             transition.on_clock_step(&handle.name);
         }
     }
-    let address = |(name, request): (String, _)| {
-        Some((handles.iter().find(|it| *it.name == name)?.clone(), request))
-    };
-    let queries: Vec<_> = transition
-        .wait_queries(now)
-        .into_iter()
-        .filter_map(address)
-        .collect();
-    let answers = send_all(queries.clone()).await;
-    for ((handle, _), answer) in queries.iter().zip(answers) {
-        if let Ok(reply) = answer {
-            transition.on_waited(clock::now(), &handle.name, &reply);
+    if let Some(update) = transition.timer_update(now) {
+        let view = Arc::clone(transition.view());
+        let is_reliable = |node: NodeIndex| {
+            snapshot.servers[node.get()].served().is_some()
+                && !handles[node.get()].node.was_clock_stepped()
+        };
+        let reports = timers::ask(&view, snapshot, update, is_reliable).await;
+        if let Some(timers) = reports.agreed(&view) {
+            transition.on_timers(clock::now(), timers);
         }
     }
 }
@@ -147,6 +145,11 @@ pub(crate) fn log_decided(before: &View, view: &View) {
     } else {
         events::readmitted(view.id());
     }
+}
+
+/// Returns true if a wait begins once a poll has found `view` on a majority (M2, P3).
+pub(crate) fn begins_wait(view: &View) -> bool {
+    is_exclusion(view) || view.is_automatic_change()
 }
 
 /// Returns the members of `before` that are not in `view`.

@@ -18,7 +18,7 @@ pub(crate) struct ReplyTime(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     samples: Mutex<Samples>,
-    /// Whether the reconciler knows that the node has stopped answering, or has been woken for that.
+    /// Whether the reconciler knows that the node cannot grant, or has been woken for that.
     is_missed: AtomicBool,
     is_presumed_dead: AtomicBool,
 }
@@ -45,9 +45,13 @@ impl ReplyTime {
         self.0.samples.lock().shortest.is_some()
     }
 
-    /// Records that a request got no answer. Returns true if that is new to the reconciler.
+    /// Records that a request has failed. Returns true if that is new to the reconciler.
     pub(crate) fn mark_missed(&self) -> bool {
         !self.0.is_missed.swap(true, Relaxed)
+    }
+
+    pub(crate) fn is_missed(&self) -> bool {
+        self.0.is_missed.load(Relaxed)
     }
 
     /// Records the findings of the rules for automatic failover.

@@ -22,7 +22,7 @@ use crate::telemetry::events;
 
 /// How much later than usual the remaining nodes may reply once a majority has. This keeps a hung
 /// node from delaying the check of a working cluster.
-const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
+pub(super) const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Returns the served view from a STATUS reply.
 fn served(answer: &Answer) -> Option<ViewId> {
@@ -107,6 +107,23 @@ impl ClusterSnapshot {
             asked_at,
             poll: Arc::new(poll),
         }
+    }
+
+    /// Returns the results for the members of `view`, in its order, unless one was not polled.
+    pub(crate) fn for_members(&self, view: &View) -> Option<Self> {
+        let position = |name: &str| self.handles.iter().position(|it| *it.name == *name);
+        let order: Vec<_> = view
+            .members()
+            .map(|it| position(&it.name))
+            .collect::<Option<_>>()?;
+        Some(Self {
+            handles: order.iter().map(|&it| self.handles[it].clone()).collect(),
+            asked_at: self.asked_at,
+            poll: Arc::new(Poll {
+                group: self.group,
+                servers: order.iter().map(|&it| self.servers[it].clone()).collect(),
+            }),
+        })
     }
 
     /// Returns each node's status, in the order of the poll.

@@ -1,30 +1,43 @@
-//! The steps of a readmission that are due when a router connects. A process that exits soon would
+//! The steps of a readmission or a failover that a new router finds due. A process that exits soon would
 //! otherwise never take them (M13).
 
 use std::sync::Arc;
 
 use futures_util::future::join;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::clock;
-use crate::cluster::control::driver;
 use crate::cluster::control::fan_out::await_usual_handshakes;
 use crate::cluster::control::snapshot::ClusterSnapshot;
+use crate::cluster::control::{detection, driver};
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
-use crate::proto::membership::placeholder::is_exclusion;
-use crate::proto::membership::transition::{Goal, Transition};
+use crate::proto::membership::failover::{Detector, patience, poll_interval};
+use crate::proto::membership::transition::{Action, Goal, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::time::Instant;
 use crate::runtime::executor::Executor;
 use crate::runtime::exit::Flush;
+use crate::runtime::random::fresh_nonce;
 
 /// Keeps the reconciler running, even if the router is dropped.
 struct DueSteps {
     membership: Arc<Membership>,
+    _running: watch::Receiver<()>,
 }
 
 impl DueSteps {
+    /// Makes an exit wait until the result is dropped.
+    fn new(membership: Arc<Membership>, executor: &Executor) -> Arc<Self> {
+        let steps = Arc::new(Self {
+            _running: membership.current().refresh.begin_exit_steps(),
+            membership,
+        });
+        let exit_work = &executor.application.exit_work;
+        exit_work.add(Arc::downgrade(&steps) as _);
+        steps
+    }
+
     /// Has the reconciler take a step. Returns true if another one may be due at once.
     async fn take_next(&self) -> bool {
         let nodes = self.membership.current();
@@ -33,7 +46,7 @@ impl DueSteps {
         let has_more = nodes.refresh.poll(None).await.is_some_and(|it| it.has_more);
         // An exclusion by an earlier check replaces that connection again (C10), so the poll may have missed it.
         let view = &self.membership.current().view;
-        has_more || view.id() != nodes.view.id() && is_exclusion(view)
+        has_more || view.id() != nodes.view.id() && driver::begins_wait(view)
     }
 }
 
@@ -55,7 +68,7 @@ pub(crate) struct FirstStep {
 }
 
 impl FirstStep {
-    /// Sends the step's requests, if a member answers but is out of service, and the others can vote.
+    /// Sends the step's requests, if the members can vote, and one is out of service or its keys may move.
     ///
     /// Call this before [`ViewNodes::new`], or they wait for that member's new connection (C10).
     pub(crate) async fn send(
@@ -64,10 +77,11 @@ impl FirstStep {
         executor: &Executor,
     ) -> Option<Self> {
         // Without a vote, a quarantine needs the reconciler's precautions (T9, T11).
-        if !members.can_vote(view) || members.answers().all(|(_, it)| it.served().is_some()) {
+        let is_out_of_service = members.answers().any(|(_, it)| it.served().is_none());
+        if !members.can_vote(view) || !is_out_of_service && !may_move_keys(view, &members) {
             return None;
         }
-        let step = take_step(Arc::clone(view), members);
+        let step = take_step(Arc::clone(view), members.for_members(view)?);
         let (on_sent, sent) = oneshot::channel();
         let (on_end, has_more) = oneshot::channel();
         executor.spawn(async move {
@@ -81,12 +95,8 @@ impl FirstStep {
     /// Has the reconciler take the further steps that need no wait, beside the router's calls.
     pub(crate) fn follow_up(self, membership: Arc<Membership>, executor: &Executor) {
         let nodes = membership.current();
-        let steps = Arc::new(DueSteps { membership });
+        let steps = DueSteps::new(membership, executor);
         let (running, deadline) = (nodes.refresh.begin_first_steps(), deadline(&nodes));
-        executor
-            .application
-            .exit_work
-            .add(Arc::downgrade(&steps) as _);
         executor.spawn(async move {
             let work = async {
                 let mut has_more = self.has_more.await.unwrap_or(false);
@@ -100,21 +110,85 @@ impl FirstStep {
     }
 }
 
+/// Returns true if keys are moving, or a member that is out answers again.
+fn may_move_keys(view: &View, members: &ClusterSnapshot) -> bool {
+    view.is_automatic_change()
+        || members
+            .answers()
+            .any(|(it, _)| view.out().contains(&*it.name))
+}
+
 /// Returns true if another step is due at once.
 async fn take_step(view: Arc<View>, members: ClusterSnapshot) -> bool {
     let mut transition = Transition::new(Goal::Keep, Arc::clone(&view));
-    driver::observe(&mut transition, &members.handles, &members).await;
-    let stepped = driver::step(&mut transition, &members.handles, |it| {
-        driver::log(&view, it)
+    let mut detector = Detector::new(Arc::clone(&view));
+    let readmit = async {
+        driver::observe(&mut transition, &members.handles, &members).await;
+        let log = |it: &Action| driver::log(&view, it);
+        let stepped = driver::step(&mut transition, &members.handles, log).await;
+        stepped.is_ok_and(|it| it.has_more())
+    };
+    let detect = async {
+        if view.topology().failover() {
+            let mut polls = detection::member_polls(&view, &members);
+            detection::observe(&mut detector, &view, &members, &mut polls).await;
+        }
+    };
+    let (has_more, ()) = join(readmit, detect).await;
+    let now = clock::now();
+    transition.set_wanted_out(detector.verdict(now).out);
+    has_more
+        || detector.timer_update(now).is_some()
+        || matches!(transition.next(now, fresh_nonce), Ok(Action::Propose(_)))
+}
+
+/// Makes a short job stay until the failover has begun, if its call fails on a member that cannot grant (K3).
+pub(crate) fn stay_for_failover(membership: &Arc<Membership>, executor: &Executor) {
+    let nodes = membership.current();
+    if !nodes.view.topology().failover() {
+        return;
+    }
+    // A router that has outlived one failover is no short job, and need not delay its exit.
+    let until = clock::now() + nodes.view.max_ttl() + nodes.view.view_lease();
+    let (membership, executor) = (Arc::downgrade(membership), executor.clone());
+    nodes.refresh.set_outage_hook(move || {
+        if let Some(membership) = membership.upgrade().filter(|_| clock::now() < until) {
+            let limit = exit_deadline(&membership.current());
+            let steps = DueSteps::new(membership, &executor);
+            executor
+                .spawn(async move { _ = clock::within(Some(limit), begin_failover(&steps)).await });
+        }
     });
-    stepped.await.is_ok_and(|it| it.has_more())
+}
+
+async fn begin_failover(steps: &DueSteps) {
+    loop {
+        while steps.take_next().await {}
+        let nodes = steps.membership.current();
+        let moves = nodes
+            .moves
+            .lock()
+            .clone()
+            .filter(|_| nodes.view.next().is_none());
+        let starts = moves.into_iter().flatten().map(|it| it.starts_at);
+        let soon = clock::now() + patience(&nodes.view);
+        let Some(start) = starts.min().filter(|&it| it <= soon) else {
+            return;
+        };
+        // The member may recover meanwhile.
+        clock::sleep_until(start.min(clock::now() + poll_interval(&nodes.view))).await;
+    }
 }
 
 /// Waits for the due steps, before the process exits.
 pub(crate) async fn finish(nodes: &ViewNodes) {
-    nodes.refresh.await_first_steps(deadline(nodes)).await;
+    nodes.refresh.await_exit_steps(exit_deadline(nodes)).await;
 }
 
 fn deadline(nodes: &ViewNodes) -> Instant {
     clock::now() + 2 * nodes.refresh_timeout()
+}
+
+fn exit_deadline(nodes: &ViewNodes) -> Instant {
+    deadline(nodes) + patience(&nodes.view)
 }

@@ -27,6 +27,7 @@ use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::node::message::{
     FenceCounterId, NodeError, NodeErrorKind, NodeStatus, Reply, ViewId,
 };
+use crate::proto::node::timer_table::Ages;
 
 mod facts;
 
@@ -197,6 +198,14 @@ impl Inspector<'_> {
     /// A dropped call changes nothing on the server.
     pub async fn quarantined_for(&mut self) -> Result<Option<Duration>, NodeError> {
         self.age_of(StoredTime::Quarantine).await
+    }
+
+    /// Returns the timers of a node that has this `status`.
+    #[doc(hidden)]
+    pub async fn timers(&mut self, status: &NodeStatus) -> Result<Ages, NodeError> {
+        let member = self.server.state("m");
+        self.with(async |exchange| exchange.timers(&member, &status.incarnation).await)
+            .await
     }
 
     async fn age_of(&mut self, time: StoredTime) -> Result<Option<Duration>, NodeError> {

@@ -226,3 +226,72 @@ async fn it_is_refused_where_it_cannot_work() {
             .failover()
     );
 }
+
+#[test]
+fn status_counts_the_seconds_and_warns_of_the_next_failure() {
+    let mut testbed = start(3, "view_lease = \"3s\"");
+    let _router = begin_failover(&mut testbed);
+    let (text, report) = testbed.both(&["status"], 4);
+    for part in [
+        "its keys fail over to other nodes in about ",
+        "the keys need no action",
+        "one more failure or restart would stop every key",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+    let left = || {
+        status(&testbed)["nodes"][2]["ready_in_ms"]
+            .as_u64()
+            .unwrap()
+    };
+    assert!(report["next"] == json!([]) && left() > 20_000);
+    (0..2).for_each(|node| _ = testbed.servers[node].age_timers(Duration::from_secs(20)));
+    assert!(left() < 14_000);
+}
+
+#[test]
+fn errors_promise_no_failover_that_cannot_happen() {
+    let mut testbed = start(3, "view_lease = \"3s\"");
+    let router = begin_failover(&mut testbed);
+    testbed.servers[1].kill();
+    wait_until(TIMEOUT / 3, "the promise ends", || {
+        let error = router.try_acquire(KEY).lock().unwrap_err();
+        !format!("{error:#}").contains("its keys")
+    });
+}
+
+#[test]
+fn the_waits_between_two_restarts_last_until_the_keys_are_home() {
+    for command in ["ringlock readmit c --wait", "ringlock seal b"] {
+        let mut testbed = start(3, SHORT);
+        let router = connect(&testbed);
+        testbed.servers[2].kill();
+        wait_until(TIMEOUT, "the node is out", || {
+            &*router.route(KEY).unwrap().owner != "c"
+        });
+        testbed.servers[2].spawn();
+        succeed(&testbed, command);
+        assert_eq!(
+            status(&testbed)["failover"],
+            json!({"out": [], "next_out": []})
+        );
+    }
+}
+
+/// The settings that the guide gives for a short pause.
+#[test]
+fn a_sealed_restart_keeps_its_leases() {
+    let mut testbed = start(3, "max_ttl = \"10s\"\nview_lease = \"3s\"");
+    testbed.amend("ttl = \"1s\"", "ttl = \"5s\"");
+    let router = connect(&testbed);
+    let guard = router.acquire(KEY).keep_alive().lock().unwrap();
+    succeed(&testbed, "ringlock seal c");
+    crate::support::servers::save(&testbed.servers[2]);
+    testbed.servers[2].kill();
+    wait_until(TIMEOUT, "a failover begins", || {
+        document(&testbed)["joint"].is_object()
+    });
+    testbed.servers[2].spawn();
+    succeed(&testbed, "ringlock readmit c --wait");
+    guard.extend().unwrap();
+}

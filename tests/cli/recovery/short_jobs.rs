@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Config, Router, blocking};
 use ringlock_test_support::proxy::Proxy;
-use ringlock_test_support::wait_until;
+use ringlock_test_support::{RedisServer, wait_until};
 
 use crate::support::operator::succeed;
 use crate::support::servers::restart_with_data;
@@ -32,10 +32,10 @@ fn field(testbed: &Testbed, name: &str) -> Option<String> {
         .unwrap()
 }
 
-fn age_quarantine(testbed: &Testbed, seconds: i64) {
-    redis::Cmd::hincr("ringlock!m", "excluded_at", -1000 * seconds)
-        .exec(&mut testbed.servers[2].client())
-        .unwrap();
+/// Lets `seconds` pass on the timers of the servers that have stayed up. Returns true if both have one.
+fn age_timers(testbed: &Testbed, seconds: u64) -> bool {
+    let counts = [0, 1].map(|node| testbed.servers[node].age_timers(Duration::from_secs(seconds)));
+    counts.iter().all(|&it| it > 0)
 }
 
 fn run_jobs_until_it_serves(testbed: &Testbed) {
@@ -60,7 +60,7 @@ fn the_second_job_runs() {
     let mut testbed = Testbed::with_times(3, 3, 1, TIMES);
     testbed.servers[2].restart();
     assert_eq!(run_job(&testbed), 3);
-    age_quarantine(&testbed, 60);
+    age_timers(&testbed, 60);
     assert_eq!(run_job(&testbed), 0);
 }
 
@@ -70,8 +70,8 @@ fn jobs_that_name_only_one_node_readmit_another() {
     testbed.configure(&testbed.urls()[..1], 1, TIMES);
     testbed.servers[2].restart();
     assert_eq!(run_job(&testbed), 0);
-    assert!(field(&testbed, "excluded").is_some());
-    age_quarantine(&testbed, 60);
+    assert!(age_timers(&testbed, 0));
+    age_timers(&testbed, 60);
     assert_eq!(run_job(&testbed), 0);
     wait_until(QUARANTINE, "the node serves", || serves(&testbed));
 }
@@ -106,10 +106,14 @@ fn a_distant_job_polls_again_only_if_it_can_take_a_step() {
     assert_eq!(scripts_of_a_job(&testbed), healthy, "writes are refused");
     require_replicas(&testbed, "0");
     assert!(scripts_of_a_job(&testbed) > healthy);
-    assert!(field(&testbed, "excluded").is_some());
-    assert_eq!(scripts_of_a_job(&testbed), healthy, "the wait is running");
-    age_quarantine(&testbed, 60);
-    assert!(scripts_of_a_job(&testbed) > healthy);
+    assert!(age_timers(&testbed, 0));
+    assert_eq!(
+        scripts_of_a_job(&testbed),
+        healthy + 1,
+        "it reads the timer"
+    );
+    age_timers(&testbed, 60);
+    assert!(scripts_of_a_job(&testbed) > healthy + 1);
     wait_until(QUARANTINE, "the node serves", || serves(&testbed));
 }
 
@@ -155,11 +159,8 @@ fn two_routers_with_one_call_each_readmit_a_replica() {
         let config = Config::load(testbed.file()).unwrap();
         testbed.servers[2].restart();
         job(config.clone());
-        assert!(
-            field(&testbed, "excluded").is_some(),
-            "the exit did not wait"
-        );
-        age_quarantine(&testbed, 60);
+        assert!(age_timers(&testbed, 0), "the exit did not wait");
+        age_timers(&testbed, 60);
         job(config);
         wait_until(QUARANTINE, "the node serves", || serves(&testbed));
     }
@@ -176,12 +177,90 @@ fn a_job_neither_credits_nor_disturbs_the_wait_of_an_earlier_version() {
     let mut testbed = Testbed::with_times(3, 3, 1, "");
     testbed.servers[2].restart();
     assert_eq!(run_job(&testbed), 3);
-    let before = ["nonce", "excluded"].map(|it| field(&testbed, it));
-    redis::pipe()
-        .hdel("ringlock!m", &["excluded", "excluded_at"])
-        .hincr("ringlock!m", "since", -60_000)
+    let before = field(&testbed, "nonce");
+    for server in &testbed.servers[..2] {
+        let forget = redis::Cmd::hdel("ringlock!m", "timers");
+        forget.exec(&mut server.client()).unwrap();
+    }
+    redis::Cmd::hincr("ringlock!m", "since", -60_000)
         .exec(&mut testbed.servers[2].client())
         .unwrap();
     assert_eq!(run_job(&testbed), 3);
-    assert_eq!(["nonce", "excluded"].map(|it| field(&testbed, it)), before);
+    assert_eq!(field(&testbed, "nonce"), before);
+}
+
+#[test]
+fn no_single_clock_ends_a_quarantine_or_a_failover() {
+    for has_failover in [false, true] {
+        let mut testbed = Testbed::with_times(3, 3, 1, &format!("failover = {has_failover}"));
+        testbed.servers[2].kill();
+        if !has_failover {
+            testbed.servers[2].spawn();
+        }
+        assert_eq!(run_job(&testbed), 3);
+        assert!(testbed.servers[0].age_timers(Duration::from_secs(60)) > 0);
+        assert_eq!(run_job(&testbed), 3);
+        testbed.servers[1].age_timers(Duration::from_secs(60));
+        assert_eq!(run_job(&testbed), 0);
+    }
+}
+
+#[test]
+fn jobs_fail_over_a_server_that_cannot_grant_and_return_its_keys() {
+    type Fault = fn(&RedisServer, bool);
+    let faults: [Fault; 3] = [
+        |server, is_on| {
+            if is_on {
+                server.freeze()
+            } else {
+                server.thaw()
+            }
+        },
+        |server, is_on| configure(server, "maxmemory", is_on),
+        |server, is_on| configure(server, "min-replicas-to-write", is_on),
+    ];
+    for fault in faults {
+        let testbed = Testbed::with_times(3, 3, 1, "view_lease = \"3s\"\nfailover = true");
+        let failover = || testbed.run(&["status", "--json"]).json()["failover"].clone();
+        fault(&testbed.servers[2], true);
+        assert_eq!(run_job(&testbed), 3);
+        assert!(age_timers(&testbed, 60));
+        assert_eq!(run_job(&testbed), 0);
+
+        fault(&testbed.servers[2], false);
+        // One job finds the server back, one begins the return, and one completes it.
+        for [out, next_out] in [[&["c"][..], &["c"]], [&["c"], &[]], [&[], &[]]] {
+            assert_eq!(run_job(&testbed), 0);
+            assert_eq!(
+                failover(),
+                serde_json::json!({"out": out, "next_out": next_out})
+            );
+            age_timers(&testbed, 60);
+        }
+    }
+}
+
+fn configure(server: &RedisServer, setting: &str, is_on: bool) {
+    let mut set = redis::cmd("CONFIG");
+    set.arg(("SET", setting, u8::from(is_on)));
+    set.exec(&mut server.client()).unwrap();
+}
+
+#[test]
+fn a_resumed_change_credits_the_time_before_its_interruption() {
+    let testbed = Testbed::with_times(4, 3, 1, "");
+    let plan = testbed.plan(&["add", "d", "--url", &testbed.urls()[3]]);
+    let mut apply = testbed.command(&["apply", &plan]).spawn().unwrap();
+    wait_until(QUARANTINE, "the joint phase is timed", || {
+        age_timers(&testbed, 0)
+    });
+    apply.kill().unwrap();
+    apply.wait().unwrap();
+    age_timers(&testbed, 60);
+    let resumed = Instant::now();
+    succeed(&testbed, "ringlock resume");
+    assert!(
+        resumed.elapsed() < Duration::from_secs(30),
+        "it has waited for max_ttl"
+    );
 }

@@ -227,6 +227,18 @@ impl RedisServer {
         self.spawn();
     }
 
+    /// Makes the node's timers older by `time`, as a step of its clock would. Returns how many there are.
+    pub fn age_timers(&self, time: Duration) -> usize {
+        const SCRIPT: &str = "local text = redis.call('HGET', KEYS[1], 'timers')
+            if not text then return 0 end
+            local aged, count = text:gsub('\\n(%d+) ', function(at) return string.format('\\n%.0f ', at - ARGV[1]) end)
+            redis.call('HSET', KEYS[1], 'timers', aged)
+            return count";
+        let mut age = redis::cmd("EVAL");
+        age.arg((SCRIPT, 1, "ringlock!m", time.as_millis() as u64));
+        age.query(&mut self.client()).expect("EVAL")
+    }
+
     /// Sends FLUSHALL, which empties the server without a restart.
     pub fn flush(&self) {
         let flushed = cmd("FLUSHALL").exec(&mut self.client());

@@ -53,10 +53,7 @@ impl Holds {
             .flat_map(|kind| [(kind, false), (kind, true)]);
         for (kind, is_long) in usages {
             for (mode, owner) in [("sharded", 0), ("sharded", 1), ("quorum", 0)] {
-                let mut keys = (0..).map(|number| format!("{mode}/{kind:?}/{is_long}/{number}"));
-                let key = keys
-                    .find(|key| *routers[0].route(&**key).unwrap().owner == name(owner))
-                    .unwrap();
+                let key = key_on(&routers[0], &format!("{mode}/{kind:?}/{is_long}"), owner);
                 holds.by_key.lock().insert(key.clone(), Vec::new());
                 for (index, router) in routers.iter().enumerate() {
                     let kind = if kind == Kind::Shared && index == 1 {
@@ -77,6 +74,29 @@ impl Holds {
                     });
                 }
             }
+        }
+        (holds, tasks)
+    }
+
+    /// Starts one series of short jobs for each list of `urls`. A job connects, tries one key and exits.
+    pub(super) fn start_jobs(router: &Router, urls: Vec<Vec<String>>) -> (Arc<Self>, JoinSet<()>) {
+        let (holds, mut tasks) = (Arc::new(Self::default()), JoinSet::new());
+        let keys = [0, 1].map(|owner| key_on(router, "sharded/job", owner));
+        holds
+            .by_key
+            .lock()
+            .extend(keys.clone().map(|key| (key, Vec::new())));
+        for own in urls {
+            let (holds, keys) = (Arc::clone(&holds), keys.clone());
+            tasks.spawn(async move {
+                for key in keys.iter().cycle() {
+                    if let Ok(router) = super::connect_router(&own).await {
+                        holds.hold(&router, key, Kind::Exclusive, false).await;
+                        router.shutdown().await;
+                    }
+                    sleep(ms(400).mul_f64(random_fraction())).await;
+                }
+            });
         }
         (holds, tasks)
     }
@@ -147,6 +167,13 @@ impl Holds {
         }
         verdict
     }
+}
+
+/// Returns a key that starts with `prefix`, and belongs to this node.
+fn key_on(router: &Router, prefix: &str, owner: usize) -> String {
+    let mut keys = (0..).map(|number| format!("{prefix}/{number}"));
+    keys.find(|key| *router.route(&**key).unwrap().owner == name(owner))
+        .unwrap()
 }
 
 impl Verdict {

@@ -2,67 +2,42 @@
 //! (K3 to K8).
 //!
 //! [`Transition`](super::transition::Transition) moves the keys through an ordinary joint phase, which is
-//! safe for any choice. So these rules affect only availability.
+//! safe for any choice. So these rules affect only availability. A router knows its own polls, and the
+//! [record](record) that all processes keep in the members' timers.
+
+mod contact;
+mod record;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::contact::{Contact, MemberPoll, is_silence, may_fail_over};
+use self::record::{FAILURE_MEMORY, Kind, Record};
+use crate::membership::change::timers::{Timers, joint_timer};
 use crate::membership::configuration::view::{Names, View};
-use crate::membership::planned_restart::seal::has_all_entries;
-use crate::node::message::{NodeError, NodeErrorKind, NodeStatus};
-use crate::time::Instant;
+use crate::node::timer_table::TimerUpdate;
+use crate::time::{Instant, with_drift_margin};
 
-/// False alarms are forgotten once the member has served for this long without a break.
-const ALARM_MEMORY: Duration = Duration::from_secs(3600);
+/// From this many servers in an hour, a member is in a crash loop.
+const CRASH_LOOP_LIVES: usize = 3;
 
-/// How often a router rolls a failing return back in time to save its leases. Afterward it gives the others
-/// time to complete one, because its own link may be at fault.
-const PROMPT_ROLLBACKS: u32 = 3;
+/// How many returns a router rolls back in time to save its leases. Afterward it gives the others time to
+/// complete one, because its own link may be at fault.
+const PROMPT_ROLLBACKS: usize = 3;
 
-/// What one poll shows about a member.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Contact {
-    /// It serves as that member.
-    Serving,
-    /// It does not answer.
-    Silent,
-    /// It is out of service for a planned restart, and has its data.
-    Sealed,
-    /// It has lost its data.
-    Empty,
-    /// It answers with an error, or another server answers.
-    #[default]
-    Unusable,
-}
-
-impl Contact {
-    /// Classifies the answer to STATUS of the member that has the nonce `listed`.
-    pub fn new(answer: Result<&NodeStatus, &NodeError>, listed: &str) -> Self {
-        match answer.map(|it| (it.served(), it.nonce.as_deref())) {
-            Ok((Some(_), nonce)) if nonce == Some(listed) => Self::Serving,
-            Ok((None, Some(nonce))) if nonce != listed && has_all_entries(nonce, listed) => {
-                Self::Sealed
-            }
-            Ok((None, _)) => Self::Empty,
-            Err(error) if is_silence(error) => Self::Silent,
-            _ => Self::Unusable,
-        }
-    }
-}
-
-/// Returns true if `error` shows no sign of life. Requests to a frozen server fill their queue.
-pub fn is_silence(error: &NodeError) -> bool {
-    match error.kind() {
-        NodeErrorKind::Unreachable | NodeErrorKind::Timeout => true,
-        NodeErrorKind::Overloaded => error.is_unsent(),
-        _ => false,
-    }
-}
+/// How much longer each further failure makes a wait.
+const BACKOFF_FACTOR: u32 = 10;
 
 /// Returns how often a router polls while a member is suspected or its keys are moving.
 pub fn poll_interval(view: &View) -> Duration {
     view.view_lease() / 10
+}
+
+/// Returns how long a member must fail before a router acts.
+pub fn patience(view: &View) -> Duration {
+    view.view_lease() / 3
 }
 
 /// The result of the rules.
@@ -74,7 +49,18 @@ pub struct Verdict {
     pub changes_at: Option<Instant>,
 }
 
-/// What one router has observed of the members.
+/// A member whose keys will move away or back, if the members stay as they are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// The member's name.
+    pub name: String,
+    /// When the joint phase begins, at the earliest now.
+    pub starts_at: Instant,
+    /// When the keys have moved.
+    pub ends_at: Instant,
+}
+
+/// What one router knows about the members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Detector {
     view: Arc<View>,
@@ -82,20 +68,19 @@ pub struct Detector {
     placement_seen_at: Instant,
     members: BTreeMap<String, History>,
     reaches_majority: bool,
+    timers: Timers,
+    timers_read_at: Instant,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct History {
-    contact: Contact,
-    /// Since when every poll has had that result.
+    poll: MemberPoll,
+    /// Since when it has either failed in every poll, or in none.
     since: Instant,
-    /// When the member's last automatic change ended.
-    changed_at: Option<Instant>,
-    /// Whether the last poll has missed it, or any poll since its change began.
-    was_missed: bool,
-    was_ever_reached: bool,
-    is_sealed: bool,
-    false_alarms: u32,
+    /// The last period in which it did not fail, once that has ended.
+    worked: Option<Range<Instant>>,
+    /// How often this router has recently seen it return after a failure that outlasted the patience.
+    outages: u32,
 }
 
 impl Detector {
@@ -106,96 +91,109 @@ impl Detector {
             placement_seen_at: Instant::default(),
             members: BTreeMap::new(),
             reaches_majority: false,
+            timers: Timers::default(),
+            timers_read_at: Instant::default(),
         }
     }
 
     /// Records that the member `name` has answered some request that was sent `at` that time.
     pub fn on_reply(&mut self, name: &str, at: Instant) {
-        let member = self.members.entry(name.into()).or_default();
-        member.was_ever_reached = true;
-        if member.contact == Contact::Silent {
+        let member = self.members.get_mut(name);
+        if let Some(member) = member.filter(|it| it.poll.contact == Contact::Silent) {
             member.since = member.since.max(at);
         }
     }
 
-    /// Records a poll that began `at` that time. `contacts` are in the order of the members of `view`.
-    pub fn on_poll(&mut self, view: &Arc<View>, at: Instant, contacts: &[Contact]) {
-        let reaches_majority = view.has_majority(|node| contacts[node.get()] == Contact::Serving);
+    /// Records a poll that began `at` that time. `polls` are in the order of the members of `view`.
+    pub fn on_poll(&mut self, view: &Arc<View>, at: Instant, polls: &[MemberPoll]) {
+        let reaches_majority = view.has_majority(|node| polls[node.get()].contact.votes());
         // K3: otherwise this router may be the one that is cut off.
         let does_time_count = std::mem::replace(&mut self.reaches_majority, reaches_majority);
         self.members.retain(|name, _| view.index_of(name).is_some());
-        for (node, &contact) in view.members().zip(contacts) {
-            self.members
-                .entry(node.name.clone())
-                .or_default()
-                .record(contact, at, does_time_count);
+        for (node, &poll) in view.members().zip(polls) {
+            let member = self.members.entry(node.name.clone()).or_insert(History {
+                poll,
+                since: at,
+                worked: None,
+                outages: 0,
+            });
+            if !does_time_count && member.poll.contact.fails() {
+                member.since = at;
+            }
+            member.record(poll, at, patience(view));
         }
-        let before = std::mem::replace(&mut self.view, Arc::clone(view));
-        if before.since() != view.since() {
+        if std::mem::replace(&mut self.view, Arc::clone(view)).since() != view.since() {
             self.placement_seen_at = at;
-        }
-        let rolled_back = self.rolled_back(&before);
-        for (name, member) in &mut self.members {
-            if rolled_back.contains(name)
-                || before.out().contains(name) != view.out().contains(name)
-            {
-                member.changed_at = Some(at);
-            }
-            if rolled_back.contains(name) && member.was_missed {
-                member.false_alarms = member.caution().saturating_add(1);
-            }
-            // The alarm was true. Earlier ones must not delay the return.
-            if view.out().contains(name) && !before.out().contains(name) {
-                member.false_alarms = 0;
-            }
-            member.was_missed = match member.contact {
-                Contact::Silent | Contact::Unusable => true,
-                // A planned restart explains the silence.
-                Contact::Sealed => false,
-                Contact::Serving | Contact::Empty => member.was_missed && view.is_moving(name),
-            };
         }
     }
 
-    /// Returns the members because of which an automatic change was rolled back since the view `before`.
-    fn rolled_back(&self, before: &View) -> Names {
-        let (view, epoch) = (&self.view, before.id().epoch);
-        let is_same_placement =
-            view.since() > epoch && view.plans_since() <= epoch && view.out() == before.out();
-        // A false alarm can come and go between two polls. If that did not count, each router behind one
-        // broken link would raise its own.
-        let is_unseen = view.since() > epoch + 1 && view.nonces() == before.nonces();
-        let was_moving = |(name, member): &(&String, &History)| {
-            before.is_moving(name) || is_unseen && member.was_missed && !view.out().contains(*name)
-        };
-        let all = self
-            .members
-            .iter()
-            .filter(|it| is_same_placement && was_moving(it));
-        // A member that is still dead need not wait because another one has recovered.
-        let is_cause = |(name, member): &(&String, &History)| {
-            view.out().contains(*name) != (member.contact == Contact::Serving)
-        };
-        let has_cause = all.clone().any(|it| is_cause(&it));
-        all.filter(|it| !has_cause || is_cause(it))
-            .map(|(name, _)| name.clone())
-            .collect()
+    /// Records the members' timers, as read `at` that time.
+    pub fn on_timers(&mut self, at: Instant, timers: Timers) {
+        (self.timers, self.timers_read_at) = (timers, at);
+    }
+
+    fn record(&self, name: &str) -> Record<'_> {
+        Record::new(&self.timers, name)
+    }
+
+    /// Returns when a timer that had this `age` reaches `wait`.
+    fn reached_at(&self, age: Duration, wait: Duration) -> Instant {
+        self.timers_read_at + wait - age
+    }
+
+    /// Returns what must be added to the record, or dropped from it, before the verdict is carried out.
+    pub fn timer_update(&self, now: Instant) -> Option<TimerUpdate> {
+        let (view, mut update) = (&self.view, TimerUpdate::default());
+        let wanted = self.verdict(now).out.filter(|_| view.next().is_none());
+        for (name, member) in self.members.iter().filter(|_| self.applies()) {
+            let (record, contact) = (self.record(name), member.poll.contact);
+            let (is_out, is_moving) = (view.out().contains(name), view.is_moving(name));
+            if wanted
+                .as_ref()
+                .is_some_and(|it| it.contains(name) != is_out)
+            {
+                let kind = if is_out { Kind::Return } else { Kind::Alarm };
+                record.start(&mut update, kind, view.id().epoch.into());
+            }
+            let is_involved = is_out || is_moving || contact == Contact::Empty;
+            let life = member.poll.life.filter(|_| is_involved);
+            if contact == Contact::Sealed {
+                // The operator explains the restarts.
+                record.stop_all(&mut update, Kind::Life);
+            } else if let Some(life) = life {
+                record.start(&mut update, Kind::Life, life);
+            }
+            if is_moving && (is_out || contact.fails()) {
+                record.stop_all(&mut update, Kind::Rest);
+            } else if let Some(life) = life.filter(|_| (is_out || is_moving) && !contact.fails()) {
+                record.start(&mut update, Kind::Rest, life);
+            }
+            // K7: this router has missed the member too, so the alarm was true.
+            let has_missed = member.worked.is_some() && member.since >= self.placement_seen_at;
+            if is_moving && !is_out && has_missed && self.vetoes(name, member) {
+                record.stop(&mut update, Kind::Alarm, (view.since() - 1).into());
+            }
+        }
+        Some(update).filter(|it| *it != TimerUpdate::default())
     }
 
     /// Returns true if a quorum should do without the member, which has missed more than one poll (K9).
     pub fn is_presumed_dead(&self, name: &str, now: Instant) -> bool {
         let is_dead = |it: &History| {
-            it.contact == Contact::Silent && now >= it.since + poll_interval(&self.view)
+            it.poll.contact == Contact::Silent && now >= it.since + poll_interval(&self.view)
         };
         self.reaches_majority && self.members.get(name).is_some_and(is_dead)
     }
 
+    fn applies(&self) -> bool {
+        self.view.topology().failover()
+            && self.reaches_majority
+            && self.view.planned_next().is_none()
+    }
+
     /// Applies the rules.
     pub fn verdict(&self, now: Instant) -> Verdict {
-        if !self.view.topology().failover()
-            || !self.reaches_majority
-            || self.view.planned_next().is_some()
-        {
+        if !self.applies() {
             Verdict::default()
         } else if self.view.is_automatic_change() {
             self.finish_or_roll_back(now)
@@ -204,45 +202,69 @@ impl Detector {
         }
     }
 
+    /// Returns the members whose keys are moving, or will.
+    pub fn outlook(&self, now: Instant) -> Vec<Move> {
+        let view = &self.view;
+        let Some(out) = self.verdict(Instant::MAX).out else {
+            return Vec::new();
+        };
+        let expect = |name: &String| {
+            let is_out = view.out().contains(name);
+            // P4: a member that returns takes part, so nobody can rely on the earlier view.
+            let wait = with_drift_margin(view.max_ttl() + view.view_lease() * u32::from(!is_out));
+            let starts_at = match view.next() {
+                None => now.max(self.due(name, &self.members[name])?),
+                Some(_) => now,
+            };
+            let age = self.timers.age(&joint_timer(view));
+            Some(Move {
+                name: name.clone(),
+                starts_at,
+                ends_at: age.map_or(starts_at + wait, |it| self.reached_at(it, wait)),
+            })
+        };
+        let moving = out.symmetric_difference(view.out());
+        moving.filter_map(expect).collect()
+    }
+
+    /// K4: a member that keeps failing is better out, even while it serves.
+    fn vetoes(&self, name: &str, member: &History) -> bool {
+        member.poll.contact == Contact::Serving && member.outages <= 1 && !self.is_crashing(name)
+    }
+
+    fn is_crashing(&self, name: &str) -> bool {
+        self.record(name).recent_lives() >= CRASH_LOOP_LIVES
+    }
+
     fn finish_or_roll_back(&self, now: Instant) -> Verdict {
         let view = &self.view;
+        let rollback = |(name, member): (&String, &History)| match member.poll.contact {
+            _ if !view.out().contains(name) => self.vetoes(name, member).then_some(now),
+            // K6: the member that returns has failed again.
+            Contact::Serving | Contact::Sealed => None,
+            Contact::Empty => Some(now),
+            _ if self.record(name).returns() <= PROMPT_ROLLBACKS => {
+                Some(member.since + patience(view))
+            }
+            _ => Some(member.since.max(self.placement_seen_at) + self.quarantine()),
+        };
         let moving = self.members.iter().filter(|(name, _)| view.is_moving(name));
-        let rollbacks =
-            moving.filter_map(
-                |(name, member)| match (view.out().contains(name), member.contact) {
-                    // K4, K6: the member that goes out is alive, or the one that returns has lost its data.
-                    (false, Contact::Serving) | (true, Contact::Empty) => Some(now),
-                    (false, _) | (true, Contact::Serving) => None,
-                    (true, _) if member.false_alarms < PROMPT_ROLLBACKS => {
-                        Some(member.since + first_patience(view))
-                    }
-                    (true, _) => {
-                        let since = member.since.max(self.placement_seen_at);
-                        Some(since + view.max_ttl() + view.view_lease())
-                    }
-                },
-            );
-        match rollbacks.min() {
-            Some(at) if now < at => Verdict {
-                out: None,
-                changes_at: Some(at),
-            },
-            Some(_) => Verdict {
-                out: Some(view.out().clone()),
-                changes_at: None,
-            },
-            None => Verdict {
-                out: Some(view.target_out().clone()),
-                changes_at: None,
-            },
+        let changes_at = moving.filter_map(rollback).min();
+        let out = match changes_at {
+            Some(at) if now < at => None,
+            Some(_) => Some(view.out().clone()),
+            None => Some(view.target_out().clone()),
+        };
+        Verdict {
+            out,
+            changes_at: changes_at.filter(|&at| now < at),
         }
     }
 
     fn next_change(&self, now: Instant) -> Verdict {
         let view = &self.view;
-        let due = self.members.iter().filter_map(|(name, member)| {
-            Some((member.due(view, view.out().contains(name))?, name))
-        });
+        let members = self.members.iter();
+        let due = members.filter_map(|(name, member)| Some((self.due(name, member)?, name)));
         let mut due: Vec<_> = due.collect();
         due.sort_unstable();
         let mut out = view.out().clone();
@@ -252,7 +274,7 @@ impl Detector {
             if at <= limit && out.len() < view.topology().max_out() {
                 out.insert(name.clone());
                 // K3: members that have failed together go out together.
-                limit = now + first_patience(view);
+                limit = now + patience(view);
             }
         }
         Verdict {
@@ -260,51 +282,82 @@ impl Detector {
             changes_at: due.iter().map(|it| it.0).find(|&at| now < at),
         }
     }
-}
 
-fn first_patience(view: &View) -> Duration {
-    view.view_lease() / 3
+    /// Returns when the member should go out (K3) or return (K6).
+    fn due(&self, name: &str, member: &History) -> Option<Instant> {
+        match (self.view.out().contains(name), member.poll.contact) {
+            (true, Contact::Serving) => Some(self.rested_at(name, member)),
+            (false, Contact::Empty) => self.is_crashing(name).then_some(member.since),
+            // Its keys would be no better off on other full servers.
+            (false, Contact::Refusing) if !self.does_majority_grant() => None,
+            (false, contact) if contact.fails() => {
+                let due = member.since + patience(&self.view);
+                Some(due).max(self.backoff_end(name, member))
+            }
+            _ => None,
+        }
+    }
+
+    fn does_majority_grant(&self) -> bool {
+        let contact = |node| self.members[&self.view.member(node).name].poll.contact;
+        self.view.has_majority(|it| contact(it) == Contact::Serving)
+    }
+
+    /// K6: by then, the entries of late requests and of the last change have expired. They would keep
+    /// leases from moving.
+    fn rested_at(&self, name: &str, member: &History) -> Instant {
+        let mut rest = self.view.max_ttl() * 11 / 10;
+        if self.is_crashing(name) {
+            rest *= BACKOFF_FACTOR;
+        }
+        let age = member
+            .poll
+            .life
+            .and_then(|it| self.record(name).age(Kind::Rest, it));
+        let recorded = age.map(|it| self.reached_at(it, rest));
+        // The record does not show a freeze.
+        let has_failed = member.worked.is_some();
+        let own = member.since + rest;
+        recorded.map_or(own, |it| if has_failed { it.max(own) } else { it })
+    }
+
+    /// K7: returns until when this router distrusts its own link to the member.
+    fn backoff_end(&self, name: &str, member: &History) -> Option<Instant> {
+        let (count, age) = self.record(name).rollbacks(self.view.id().epoch)?;
+        let last = self.timers_read_at - age;
+        let was_in_contact = member.worked.as_ref().is_some_and(|it| it.contains(&last));
+        let wait = match count {
+            0 | 1 => patience(&self.view),
+            _ => self
+                .quarantine()
+                .saturating_mul(BACKOFF_FACTOR.saturating_pow(count - 1)),
+        };
+        (!was_in_contact).then(|| self.reached_at(age, wait))
+    }
+
+    fn quarantine(&self) -> Duration {
+        self.view.max_ttl() + self.view.view_lease()
+    }
 }
 
 impl History {
-    fn record(&mut self, contact: Contact, at: Instant, does_time_count: bool) {
+    fn record(&mut self, poll: MemberPoll, at: Instant, patience: Duration) {
+        let has_failed = std::mem::replace(&mut self.poll, poll).contact.fails();
         // A busy router skips its polls, so this cannot wait for one that succeeds.
-        if self.contact == Contact::Serving && at >= self.since + ALARM_MEMORY {
-            self.false_alarms = 0;
+        if !has_failed && at >= self.since + FAILURE_MEMORY {
+            self.outages = 0;
         }
-        if contact != self.contact || contact != Contact::Serving && !does_time_count {
-            (self.contact, self.since) = (contact, at);
-        }
-        if contact != Contact::Silent {
-            (self.was_ever_reached, self.is_sealed) = (true, contact == Contact::Sealed);
-        }
-    }
-
-    /// Returns the step of K7 that applies.
-    fn caution(&self) -> u32 {
-        self.false_alarms
-            .max(u32::from(self.is_sealed || !self.was_ever_reached))
-    }
-
-    fn patience(&self, view: &View) -> Duration {
-        match self.caution().checked_sub(1) {
-            None => first_patience(view),
-            Some(step) => {
-                (view.max_ttl() + view.view_lease()).saturating_mul(10_u32.saturating_pow(step))
+        if has_failed != poll.contact.fails() {
+            if has_failed {
+                self.outages += u32::from(at > self.since + patience);
+                self.worked.get_or_insert(self.since..self.since);
+            } else {
+                self.worked = Some(self.since..at);
             }
+            self.since = at;
         }
-    }
-
-    /// Returns when the member should go out (K3) or return (K6).
-    fn due(&self, view: &View, is_out: bool) -> Option<Instant> {
-        // By then, the entries of late requests and of the last change have expired. They would keep
-        // leases from moving.
-        let rest = view.max_ttl() * 11 / 10;
-        let wait = match (is_out, self.contact) {
-            (false, Contact::Silent) => self.patience(view),
-            (true, Contact::Serving) => rest.max(self.patience(view)),
-            _ => return None,
-        };
-        Some(self.since + wait).max(self.changed_at.map(|at| at + wait.max(rest)))
+        if poll.contact == Contact::Sealed {
+            self.outages = 0;
+        }
     }
 }

@@ -1,11 +1,10 @@
 //! What a coordinator has observed of one node.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::membership::planned_restart::seal::is_sealed;
 use crate::node::message::{Incarnation, NodeState, NodeStatus, Nonce};
-use crate::time::{Instant, certainly_passed, with_drift_margin};
+use crate::time::Instant;
 
 /// What was observed of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -14,8 +13,6 @@ pub(crate) struct NodeObservation {
     pub(crate) status: Option<NodeStatus>,
     /// The node's quarantine nonce, and when that nonce was first observed.
     pub(crate) quarantined: Option<(Nonce, Instant)>,
-    /// When the server reported how much of its current wait has passed, and that time by its clock.
-    pub(crate) waited: Option<(Instant, Duration)>,
     /// The highest epoch that the node was seen to serve as a member.
     pub(crate) reached: u32,
     /// The placeholder that the view lists for the node, and when a majority was first seen to
@@ -41,9 +38,6 @@ impl NodeObservation {
         listed: Option<&Nonce>,
         status: Option<NodeStatus>,
     ) {
-        if status != self.status {
-            self.waited = None;
-        }
         if let Some(status) = &status {
             let has_seal = status.nonce.as_deref().is_some_and(is_sealed);
             if has_seal && status.standing() == NodeState::Quarantined {
@@ -63,14 +57,6 @@ impl NodeObservation {
         }
         self.status = status;
         self.has_refused = false;
-    }
-
-    /// Returns when `wait` ends by the server's report (M13), or [`Instant::MAX`] without a usable one.
-    pub(crate) fn credited_end(&self, wait: Duration) -> Instant {
-        let report = self.waited.filter(|_| !self.was_stepped);
-        report.map_or(Instant::MAX, |(at, waited)| {
-            at + with_drift_margin(wait).saturating_sub(certainly_passed(waited))
-        })
     }
 
     /// Returns true if the restart of a sealed node has hidden no step of its clock:

@@ -29,8 +29,8 @@
 //! - The coordinator's view is always a decided view, and its epoch only increases.
 //! - Every proposal is for the epoch that follows this view.
 //! - Every wait runs on the coordinator's own clock, starts at its own observation, and includes a
-//!   margin for clock drift (V4). A readmission also credits the time that its server has measured
-//!   (M13).
+//!   margin for clock drift (V4). It also credits the time that a majority of the members has
+//!   measured for an earlier coordinator (M13).
 //! - The coordinator stores nothing that it cannot observe again. Another coordinator can take over
 //!   at any point, and several can run concurrently.
 //! - A coordinator never restarts a change that was rolled back (P7).
@@ -39,6 +39,7 @@ mod readmission;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
 
@@ -46,12 +47,14 @@ use crate::membership::change::abort::TransitionStop;
 use crate::membership::change::observation::NodeObservation;
 pub use crate::membership::change::obstacle::Obstacle;
 pub use crate::membership::change::requests::{adopt, adopt_under, quarantine, seal};
+use crate::membership::change::timers::{Timers, joint_timer};
 use crate::membership::configuration::topology::{Topology, TopologyError};
 use crate::membership::configuration::view::{Names, Nonces, View};
 use crate::membership::recovery::foreign_views::ForeignViews;
 use crate::node::message::{NodeState, NodeStatus, Nonce, Request, ViewId};
+use crate::node::timer_table::TimerUpdate;
 use crate::quorum::majority;
-use crate::time::{Instant, with_drift_margin};
+use crate::time::{Instant, certainly_passed, with_drift_margin};
 
 /// A coordinator's goal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -135,6 +138,8 @@ pub struct Transition {
     foreign_views: ForeignViews,
     /// The members that should be out, if that was decided under the current view.
     wanted_out: Option<Names>,
+    /// The members' timers, and when they were read.
+    timers: (Timers, Instant),
 }
 
 impl Transition {
@@ -154,6 +159,7 @@ impl Transition {
             epoch_to_advance: None,
             foreign_views: ForeignViews::default(),
             wanted_out: None,
+            timers: Default::default(),
         }
     }
 
@@ -259,6 +265,31 @@ impl Transition {
         if let Some(observation) = self.observations.get_mut(name) {
             observation.has_refused = true;
         }
+    }
+
+    /// Returns the timers to start and read, unless this coordinator has read one for each running wait (M13).
+    pub fn timer_update(&self, now: Instant) -> Option<TimerUpdate> {
+        let is_joint = self.joint_phase_end().is_some_and(|end| now < end);
+        let joint = is_joint.then(|| joint_timer(&self.view));
+        let start: Vec<_> = self.readmission_timers(now).chain(joint).collect();
+        let is_due = start.iter().any(|it| self.timers.0.age(it).is_none());
+        (is_due && self.view.acceptors().len() > 1).then_some(TimerUpdate {
+            start,
+            stop: Vec::new(),
+        })
+    }
+
+    /// Records the members' timers, which were read before `now`.
+    pub fn on_timers(&mut self, now: Instant, timers: Timers) {
+        self.timers = (timers, now);
+    }
+
+    /// Returns when `wait` ends by the timer `name`, or [`Instant::MAX`] if none was read.
+    fn credited_end(&self, name: &str, wait: Duration) -> Instant {
+        let (timers, read_at) = &self.timers;
+        timers.age(name).map_or(Instant::MAX, |age| {
+            *read_at + with_drift_margin(wait).saturating_sub(certainly_passed(age))
+        })
     }
 
     /// Returns true if `node` was seen to serve `epoch` or a later one as a member.
@@ -497,6 +528,7 @@ impl Transition {
         // old view for another `view_lease` (G6), and its last lease lasts up to `max_ttl`. Ending
         // the joint phase sooner would let the new replicas grant that key again.
         let end = self.majority_reached_at? + with_drift_margin(ttl + lease);
+        let end = end.min(self.credited_end(&joint_timer(&self.view), ttl + lease));
         // P4: once the remaining old replicas have no quorum for any key, nothing more is granted
         // under the old view, so `max_ttl` is enough.
         Some(
@@ -598,8 +630,6 @@ fn propose(view: View) -> Action {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::membership::change::requests::quarantine_with_view;
     use crate::membership::planned_restart::seal::sealed;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::node::message::{Accepted, Ballot, Incarnation, Nonce, ViewId};
+use crate::node::timer_table::TimerTable;
 use crate::time::Instant;
 
 /// A node's membership state.
@@ -12,8 +13,7 @@ pub(super) struct Member {
     pub(super) stamped: Incarnation,
     /// Start of the current quarantine, across all its nonces.
     pub(super) since: Option<Instant>,
-    /// The placeholder of the latest WAITED under this nonce, and when it was first named.
-    pub(super) excluded: Option<(Nonce, Instant)>,
+    pub(super) timers: TimerTable,
     /// The highest epoch served or accepted before the quarantine. A bootstrap chooses a higher one.
     /// ADOPT does not check it, so a server from another cluster can join a cluster with lower epochs.
     pub(super) past: u32,

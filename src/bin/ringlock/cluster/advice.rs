@@ -48,6 +48,9 @@ pub(crate) struct Advice {
     /// The nodes that Sentinel or a Redis Cluster fails over.
     #[serde(skip)]
     managed: Vec<String>,
+    /// Whether routers are about to move keys by themselves.
+    #[serde(skip)]
+    is_automatic: bool,
     /// Whether a `force` has begun and not finished.
     #[serde(skip)]
     is_forcing: bool,
@@ -86,6 +89,11 @@ impl Advice {
             )
         });
         let mut lines: Vec<String> = unlisted.chain(steps).collect();
+        if self.is_automatic {
+            lines.push(
+                "the keys need no action: any process that uses the cluster moves them".into(),
+            );
+        }
         if !self.possible_members.is_empty() {
             lines.push(format!(
                 "next: before anything else, make {} reachable from here: the nodes that reply may have missed a membership change, and the cluster may be running there; but if a force has abandoned a node, keep it stopped; remove a node from the configuration only if you know that it has left the cluster",
@@ -289,10 +297,8 @@ impl ClusterSnapshot<'_> {
         }
     }
 
-    /// Adds the command that moves the keys of a dead node away, or those of a recovered node back.
+    /// Adds what an operator must do so that keys move away from a failed node, or back to a recovered one.
     fn add_failover(&self, view: &View, advice: &mut Advice) {
-        let mut is_due =
-            view.is_automatic_change() || advice.lost.iter().any(|it| !view.out().contains(it));
         for (report, (state, _)) in self.server_reports.iter().zip(self.states()) {
             let has_recovered = state.serves() && view.target_out().contains(&report.name);
             if has_recovered && self.other_address(report).is_some() {
@@ -304,11 +310,8 @@ impl ClusterSnapshot<'_> {
                     effect,
                 );
             }
-            is_due |= has_recovered;
         }
-        if is_due {
-            advice.run(READMIT, "completes the automatic failover or return, as a running router does; it exits with 4 while a node is down");
-        }
+        advice.is_automatic = self.failover_outlook().has_moves();
     }
 
     /// Fails if no server could be queried.

@@ -113,16 +113,13 @@ impl ClusterSnapshot<'_> {
     /// Returns each node's state and optional explanation, in the order of the server reports.
     pub(crate) fn states(&self) -> Vec<(State, Option<String>)> {
         let mut states = self.server_states();
+        let outlook = self.failover_outlook();
         for (report, (_, reason)) in self.server_reports.iter().zip(&mut states) {
-            if let Some(note) = self
-                .view
-                .as_ref()
-                .and_then(|it| failover_note(it, &report.name))
-            {
+            if let Some(note) = outlook.note(&report.name) {
                 *reason = Some(
                     reason
                         .take()
-                        .map_or(note.into(), |it| format!("{it}; {note}")),
+                        .map_or(note.clone(), |it| format!("{it}; {note}")),
                 );
             }
         }
@@ -405,20 +402,6 @@ fn non_member(
     }
 }
 
-/// Says where an automatic failover has put the keys of the member `name`.
-pub(crate) fn failover_note(view: &View, name: &str) -> Option<&'static str> {
-    Some(match (view.out().contains(name), view.is_moving(name)) {
-        (false, false) => return None,
-        (false, true) => {
-            "its keys are failing over to other nodes, which takes max_ttl + view_lease"
-        }
-        (true, false) => {
-            "it is out: other nodes have its keys, which move back once it has served for a little more than max_ttl"
-        }
-        (true, true) => "its keys are moving back to it, which takes max_ttl",
-    })
-}
-
 /// Says whether the server of a removed node at `address` can be shut down.
 pub(crate) fn shutdown_advice(address: &str) -> &'static str {
     if names_redis_cluster(address) {
@@ -482,7 +465,7 @@ fn quarantined(left: Option<Duration>) -> String {
         || waits.into(),
         |left| {
             format!(
-                "{waits} for about {}, if the other nodes could vote since its quarantine; then any router readmits it",
+                "{waits} for about {}; then any router readmits it",
                 span(left)
             )
         },

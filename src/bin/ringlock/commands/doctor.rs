@@ -96,7 +96,7 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
                 return spread::check(&setup.config.layout(), report);
             };
             spread::check(view.target(), report);
-            spread::check_failover(view, report);
+            spread::check_failover(view, &snapshot.failover_outlook(), report);
             node_list::check_key_prefix(&setup.given, view, report);
             if setup.given.has_only_seeds() {
                 node_list::check(&setup.given, &setup.config, view, report);

@@ -23,13 +23,12 @@ use crate::progress::{ProgressReporter, RENEWING};
 ///
 /// A node that restarted empty is quarantined until every lock that it may have held has expired. Any
 /// router that runs or connects then readmits it, and so does this command. It exits with 0 when the
-/// nodes are serving and no longer settling, and with 4 if some are unavailable. That does not show
+/// nodes are serving, have their keys and are no longer settling, and with 4 if some are unavailable. That does not show
 /// that another server can be restarted without losing leases: use `ringlock seal` for that.
 ///
 /// With --wait it also bootstraps a cluster in which half or more of the nodes lost their data,
 /// unless init or RINGLOCK_INIT is never. If no server has a stored view, that needs a
-/// configuration file. With `failover = true` and no NODE, it also moves the keys of dead nodes away,
-/// and those of recovered nodes back.
+/// configuration file. With `failover = true` and no NODE, it also moves the keys of failed nodes away.
 ///
 /// A further failure while the command runs can end it before --patience is over. In a script,
 /// repeat the command until it exits with 0.
@@ -149,6 +148,7 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
     }
     let server_reports = snapshot.server_reports.iter().zip(snapshot.states());
     let mut settled_in = None;
+    let is_home = |name: &str| !view.out().contains(name) && !view.is_moving(name);
     let out = server_reports.filter_map(|(server_report, (state, reason))| {
         let node = server_report.name.clone();
         let is_meant = match options.nodes.as_slice() {
@@ -156,8 +156,7 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
             [] => snapshot.is_member(&node) || state == State::Foreign,
             named => named.contains(&node),
         };
-        let has_keys = !options.nodes.is_empty() || !view.out().contains(&node);
-        if !is_meant || state == State::Serving && has_keys {
+        if !is_meant || state == State::Serving && is_home(&node) {
             return None;
         }
         let seen = server_report.seen.as_ref().ok();
@@ -169,12 +168,13 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
         })
     });
     let out: Vec<UnavailableNode> = out.collect();
+    let only_settles = |it: &UnavailableNode| it.state == State::Settling && is_home(&it.node);
     Ok(Readmitted {
         view: view.id().to_string(),
         readmitted: Vec::new(),
         has_failover: view.topology().failover() && options.nodes.is_empty(),
         unrecorded_moves: snapshot.unrecorded_moves(),
-        settled_in: settled_in.filter(|_| out.iter().all(|out| out.state == State::Settling)),
+        settled_in: settled_in.filter(|_| out.iter().all(only_settles)),
         out,
     })
 }

@@ -162,7 +162,8 @@ struct Node {
     place: Option<String>,
     state: State,
     reason: Option<String>,
-    /// When a router that has been running readmits the node, or when the node has settled.
+    /// When a router that has been running readmits the node, when the node has settled, or when its keys
+    /// have moved.
     ready_in_ms: Option<u64>,
     #[serde(flatten)]
     facts: Option<Facts>,
@@ -307,24 +308,30 @@ fn caveat(
         .then_some("a member that denies access can keep new processes from connecting")
 }
 
-/// Returns the differences between `config` and the view that can give a key two holders.
+/// Returns the differences between `config` and the view that can give a key two holders, and the risk of a
+/// further failure.
 fn warnings(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Vec<String> {
     let view = snapshot.view.as_ref();
     let conflict = view.and_then(|it| key_prefix::conflict(config, it.topology()));
     let mut warnings = snapshot.unrecorded_moves();
     warnings.extend(conflict.map(|it| format!("warning: {it}")));
+    warnings.extend(snapshot.failover_outlook().warning());
     warnings
 }
 
 fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
     let reports = snapshot.server_reports.iter().zip(snapshot.states());
+    let outlook = snapshot.failover_outlook();
     let nodes = reports.map(|(report, (state, reason))| Node {
         node: report.name.clone(),
         address: report.node.server.address(),
         place: report.resolved_address(),
         state,
         reason,
-        ready_in_ms: snapshot.ready_in(report).map(millis),
+        ready_in_ms: snapshot
+            .ready_in(report)
+            .max(outlook.time_left(&report.name))
+            .map(millis),
         facts: report.seen.as_ref().ok().map(facts),
     });
     nodes.collect()

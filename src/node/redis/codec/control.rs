@@ -11,6 +11,7 @@ use crate::node::redis::resp::parser::{Replies, Value, read_text};
 use crate::proto::node::message::{
     Accepted, Answer, NodeError, NodeStatus, PriorState, Reply, Request,
 };
+use crate::proto::node::timer_table::{TimerReport, parse_ages};
 
 /// The maximum length of a nonce or an incarnation, about twice the real one.
 const MAX_STAMP: usize = 256;
@@ -34,7 +35,10 @@ pub(crate) fn control(
     let reply = marked(replies, 2, reply_mark).ok_or_else(|| malformed_reply("a request"))?;
     let answer = match request {
         Request::Status => status(reply, incarnation).map(Reply::Status),
-        Request::PriorState | Request::Waited { .. } => past(reply)
+        Request::Timers { .. } => timers(reply, incarnation)
+            .map(|it| Reply::Timers(Box::new(it)))
+            .ok_or_else(|| malformed_reply("TIMERS")),
+        Request::PriorState => past(reply)
             .map(Reply::PriorState)
             .ok_or_else(|| malformed_reply("PAST")),
         Request::Prepare { .. } => prepared(reply, incarnation),
@@ -95,6 +99,20 @@ fn past(reply: &[u8]) -> Option<PriorState> {
             -1 => None,
             millis => Some(Duration::from_millis(u64::try_from(millis).ok()?)),
         },
+    })
+}
+
+/// The reply of TIMERS.
+fn timers(reply: &[u8], incarnation: &[u8]) -> Option<TimerReport> {
+    let mut values = Replies::new(reply);
+    values.list(3)?;
+    let accepts_writes = values.int()? == 1;
+    let now = Duration::from_millis(values.int()?.try_into().ok()?);
+    let text = String::from_utf8_lossy(values.bulk()?);
+    let incarnation = String::from_utf8_lossy(stamp::text(incarnation));
+    Some(TimerReport {
+        accepts_writes,
+        ages: (!text.is_empty()).then(|| parse_ages(&text, &incarnation, now)),
     })
 }
 

@@ -254,13 +254,11 @@ impl Dialect {
             Request::Status => call(Script::Status, &[id, member], &[]),
             Request::Document => command(out, &[b"HGET", member, b"doc"]),
             Request::PriorState => call(Script::PriorState, &[id, member], &[incarnation]),
-            Request::Waited { nonce, placeholder } => {
-                let placeholder = placeholder.as_deref().unwrap_or_default().as_bytes();
-                call(
-                    Script::PriorState,
-                    &[id, member],
-                    &[incarnation, nonce.as_bytes(), placeholder],
-                );
+            Request::Timers { view, update } => {
+                let [start, stop] = [&update.start, &update.stop].map(|it| it.join(" "));
+                let view = view.to_string();
+                let arguments = [view.as_bytes(), incarnation, start.as_ref(), stop.as_ref()];
+                call(Script::Timers, &[id, member], &arguments);
             }
             Request::Quarantine { .. }
             | Request::QuarantineWithView { .. }

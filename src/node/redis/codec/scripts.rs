@@ -59,10 +59,11 @@ pub(crate) enum Script {
     AcquireShared,
     ReleaseShared,
     Identity,
+    Timers,
 }
 
 impl Script {
-    pub(crate) const ALL: [Self; 16] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Acquire,
         Self::Extend,
         Self::Release,
@@ -79,6 +80,7 @@ impl Script {
         Self::AcquireShared,
         Self::ReleaseShared,
         Self::Identity,
+        Self::Timers,
     ];
 
     /// Returns the script for `request`, or `None` if it is a plain command.
@@ -93,7 +95,8 @@ impl Script {
             }
             Request::Release { .. } => Self::Release,
             Request::Status => Self::Status,
-            Request::PriorState | Request::Waited { .. } => Self::PriorState,
+            Request::PriorState => Self::PriorState,
+            Request::Timers { .. } => Self::Timers,
             Request::Quarantine { .. }
             | Request::QuarantineWithView { .. }
             | Request::Seal { .. } => Self::Quarantine,
@@ -128,6 +131,7 @@ impl Script {
             Self::Accept => include_str!("lua/accept.lua"),
             Self::Adopt => include_str!("lua/adopt.lua"),
             Self::Restamp => include_str!("lua/restamp.lua"),
+            Self::Timers => include_str!("lua/timers.lua"),
             Self::Identity => include_str!("lua/identity.lua"),
         }
     }

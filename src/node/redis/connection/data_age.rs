@@ -18,6 +18,7 @@ use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::unexpected;
 use crate::node::redis::resp::parser::{Replies, Value, read_text};
 use crate::proto::node::message::NodeError;
+use crate::proto::node::timer_table::{Ages, parse_ages};
 
 /// The uptime is a difference of whole seconds, so it may be this much too high.
 const ROUNDING_MARGIN: Duration = Duration::from_secs(1);
@@ -148,6 +149,22 @@ impl Exchange<'_> {
         let now = clock_monitor::time(&answer)?;
         // A clock that was set back by an hour does not make the node new for an hour.
         Ok(then.map(|then| now.abs_diff(then)))
+    }
+
+    /// Returns the timers of this `incarnation` in the hash `member`, without a script.
+    pub(crate) async fn timers(
+        &mut self,
+        member: &[u8],
+        incarnation: &str,
+    ) -> Result<Ages, NodeError> {
+        let read = |out: &mut Vec<u8>| command(out, &[b"HGET", member, b"timers"]);
+        let stored = self.ask(read, 1).await?;
+        let Some(text) = Replies::new(&stored).bulk() else {
+            return Ok(Ages::new());
+        };
+        let answer = self.ask(|out| command(out, &[b"TIME"]), 1).await?;
+        let now = clock_monitor::time(&answer)?;
+        Ok(parse_ages(&String::from_utf8_lossy(text), incarnation, now))
     }
 }
 

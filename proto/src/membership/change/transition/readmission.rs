@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::membership::change::requests::{quarantine, quarantine_with_view};
 use crate::membership::change::transition::Transition;
@@ -23,8 +24,7 @@ use crate::membership::recovery::quarantine_record::{
 use crate::membership::servers::placeholder::{
     excluded_at, min_record_epoch, placeholder, replaces,
 };
-use crate::node::message::{NodeState, NodeStatus, Nonce};
-use crate::node::message::{Reply, Request};
+use crate::node::message::{NodeState, NodeStatus, Nonce, Request};
 use crate::time::{Instant, with_drift_margin};
 
 /// The next step for a member whose server is quarantined under an unlisted nonce.
@@ -142,7 +142,8 @@ impl Transition {
             // M3: a server that keeps restarting is not admitted, and uses up no epochs.
             let stable_at = after(*since, expiry_wait(&self.view));
             let due = excluded.map(|(_, at)| after(*at, exclusion_wait(&self.view)).max(stable_at));
-            let credited = observation.credited_end(exclusion_wait(&self.view));
+            let credited =
+                self.credited_end(&self.readmission_timer(node)?, exclusion_wait(&self.view));
             return Some(ReadmissionStep::Admit(due.map(|due| due.min(credited))));
         }
         // M2: without a seal, the previous server may still be granting locks. A wait would prove
@@ -161,31 +162,25 @@ impl Transition {
             let watched = observation.watched_since.unwrap_or(*since);
             (watched.min(*since), expiry_wait(&self.view))
         };
-        let credited = observation.credited_end(wait);
+        let credited = self.credited_end(&self.readmission_timer(node)?, wait);
         Some(ReadmissionStep::Admit(Some(
             after(start, wait).min(credited),
         )))
     }
 
-    /// Returns a WAITED for each member whose wait is running, until that member has answered one (M13).
-    pub fn wait_queries(&self, now: Instant) -> Vec<(String, Request)> {
-        let query = |(name, (nonce, due)): (String, (Nonce, Option<Instant>))| {
-            let listed = self.view.nonce(self.view.index_of(&name)?);
-            let placeholder = excluded_at(listed).map(|_| Arc::clone(listed));
-            // An excluded node has a due time only once a majority was seen to serve its placeholder.
-            (now < due? && self.observations[&name].waited.is_none())
-                .then_some((name, Request::Waited { nonce, placeholder }))
-        };
-        self.nonce_changes().into_iter().filter_map(query).collect()
+    /// Returns the name of the timer for the wait of `node`, under its listed nonce and its new one (M13).
+    fn readmission_timer(&self, node: NodeIndex) -> Option<String> {
+        let nonce = self.quarantine_nonce(&self.view.member(node).name)?;
+        let nonces = format!("{} {nonce}", self.view.nonce(node));
+        Some(format!("readmission:{:x}", xxh3_128(nonces.as_bytes())))
     }
 
-    /// Records the answer to one of the [`Self::wait_queries`], before any other observation.
-    pub fn on_waited(&mut self, now: Instant, name: &str, reply: &Reply) {
-        if let (Some(observation), Reply::PriorState(prior)) =
-            (self.observations.get_mut(name), reply)
-        {
-            observation.waited = prior.quarantined_for.map(|waited| (now, waited));
-        }
+    /// Returns the timers of the readmissions whose waits are running.
+    pub(super) fn readmission_timers(&self, now: Instant) -> impl Iterator<Item = String> {
+        // An excluded node has a due time only once a majority was seen to serve its placeholder.
+        let changes = self.nonce_changes().into_iter();
+        let running = changes.filter(move |(_, (_, due))| due.is_some_and(|due| now < due));
+        running.filter_map(|(name, _)| self.readmission_timer(self.view.index_of(&name)?))
     }
 
     /// Starts the wait of each excluded node whose placeholder a majority now serves.
@@ -200,9 +195,7 @@ impl Transition {
                     .as_ref()
                     .is_none_or(|(known, _)| known != listed)
                 {
-                    // M13: an earlier report is about another wait.
-                    (observation.excluded, observation.waited) =
-                        (Some((Arc::clone(listed), now)), None);
+                    observation.excluded = Some((Arc::clone(listed), now));
                 }
             }
         }

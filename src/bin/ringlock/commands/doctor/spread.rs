@@ -6,7 +6,7 @@ use ringlock::proto::membership::topology::Topology;
 use ringlock::proto::membership::view::View;
 
 use crate::checklist::Report;
-use crate::cluster::failover_note;
+use crate::cluster::FailoverOutlook;
 
 /// Warns of each host or zone that half or more of the nodes share. Replica placement does not help
 /// there, because a bootstrap pauses every key.
@@ -33,7 +33,7 @@ pub(crate) fn check(topology: &Topology, report: &mut Report) {
 }
 
 /// Reports the nodes that are out, and recommends automatic failover if a dead node would block keys.
-pub(crate) fn check_failover(view: &View, report: &mut Report) {
+pub(crate) fn check_failover(view: &View, outlook: &FailoverOutlook, report: &mut Report) {
     const CHECK: &str = "ring failover";
     let topology = view.target();
     let is_sharded = topology.replicas == 1 || topology.overrides.iter().any(|it| it.replicas == 1);
@@ -50,7 +50,7 @@ pub(crate) fn check_failover(view: &View, report: &mut Report) {
         report.ok(CHECK, None, "off, so a dead node's sharded keys wait for an operator; recommended once every process is upgraded: `ringlock plan failover on`");
     }
     for node in view.members() {
-        if let Some(note) = failover_note(view, &node.name) {
+        if let Some(note) = outlook.note(&node.name) {
             report.warn(CHECK, Some(&*node.name), note, "see `ringlock status`");
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Written by hand: plotters cannot draw arcs.
 
+use std::collections::BTreeSet;
 use std::f64::consts::TAU;
 use std::fmt::Write as _;
 
@@ -26,7 +27,7 @@ pub(super) fn svg(ring: &Ring) -> String {
          <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n\
          <g fill=\"none\" stroke-width=\"{STROKE}\">\n"
     );
-    for (index, outline) in outlines(ring).iter().enumerate() {
+    for (index, outline) in outlines(ring, &BTreeSet::new()).iter().enumerate() {
         let color = color(index);
         let _ = writeln!(svg, "<path d=\"{outline}\" stroke=\"{color}\"/>");
     }
@@ -61,10 +62,12 @@ struct Arc {
     turns: f64,
 }
 
-/// Merges adjacent arcs with the same owner.
-fn arcs(ring: &Ring) -> Vec<Arc> {
+/// Merges adjacent arcs with the same owner. The members that are `out` own none.
+fn arcs(ring: &Ring, out: &BTreeSet<String>) -> Vec<Arc> {
+    let owners = ring.replica_sets(1).ok().map(|it| it.avoiding(out));
     let mut arcs: Vec<Arc> = Vec::new();
-    for (_, owner, range) in ring.arcs() {
+    for (segment, home, range) in ring.arcs() {
+        let owner = owners.as_ref().map_or(home, |it| it.of_segment(segment)[0]);
         let turns = fraction(range.width());
         match arcs.last_mut() {
             Some(last) if last.owner == owner => last.turns += turns,
@@ -79,9 +82,12 @@ fn arcs(ring: &Ring) -> Vec<Arc> {
 }
 
 /// Returns each member's arcs as SVG path data around ([`CENTER`], [`CENTER`]).
-pub(crate) fn outlines(ring: &Ring) -> Vec<String> {
+pub(crate) fn outlines(ring: &Ring, out: &BTreeSet<String>) -> Vec<String> {
     let mut outlines = vec![String::new(); ring.len()];
-    for arc in arcs(ring).iter().filter(|arc| arc.turns > MIN_ARC_TURNS) {
+    for arc in arcs(ring, out)
+        .iter()
+        .filter(|arc| arc.turns > MIN_ARC_TURNS)
+    {
         let outline = &mut outlines[arc.owner.get()];
         let point = |turns: f64| {
             let (sin, cos) = (turns * TAU).sin_cos();
@@ -131,7 +137,7 @@ mod tests {
 
     #[test]
     fn the_arcs_go_once_around() {
-        let arcs = arcs(&ring(&["a", "b", "c"]));
+        let arcs = arcs(&ring(&["a", "b", "c"]), &BTreeSet::new());
         let turns: f64 = arcs.iter().map(|arc| arc.turns).sum();
         assert!((turns - 1.0).abs() < 1e-9, "{turns}");
         assert!(arcs.windows(2).all(|pair| pair[0].owner != pair[1].owner));
@@ -140,7 +146,7 @@ mod tests {
     #[test]
     fn one_node_has_the_whole_circle_and_names_are_escaped() {
         let ring = ring(&["<a&b"]);
-        let outline = &outlines(&ring)[0];
+        let outline = &outlines(&ring, &BTreeSet::new())[0];
         let halves: Vec<&str> = outline.split('A').skip(1).collect();
         assert_eq!(halves.len(), 2, "{outline}");
         assert_ne!(halves[0], halves[1], "{outline}");

@@ -145,7 +145,11 @@ fn ring(overview: &Overview) -> Markup {
         .iter()
         .filter(|member| is_out(member.name()))
         .count();
-    let outlines = ring.members().iter().zip(outlines(ring)).enumerate();
+    let outlines = ring
+        .members()
+        .iter()
+        .zip(outlines(ring, view.out()))
+        .enumerate();
     html! {
         svg #ring viewBox=(format!("0 0 {0} {0}", 2.0 * CENTER)) role="img" aria-label="the ring: the arcs of each node" {
             @for (index, (member, outline)) in outlines {
