@@ -618,6 +618,12 @@ impl Router {
         is_released
     }
 
+    /// Lets a shutdown return without first beginning a failover (M13).
+    #[doc(hidden)]
+    pub fn hurry_shutdown(&self) {
+        self.leases.nodes().refresh.cancel_exit_steps();
+    }
+
     /// Waits for the recovery steps that were due at the connect (M13).
     pub(crate) async fn finish_first_steps(&self) {
         if self.check_origin().is_ok() {

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use super::{Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
+use crate::cluster::control::snapshot::ClusterSnapshot;
+use crate::cluster::control::timers;
 use crate::lease::resume::Resume;
+use crate::proto::membership::failover::forget_failures;
 use crate::proto::membership::placeholder::excluded_at;
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
@@ -45,6 +48,14 @@ impl Rebalancer {
         let is_unknown = |name: &&String| view_nodes.view.index_of(name).is_none();
         if let Some(name) = nodes.iter().find(is_unknown) {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
+        }
+        if view_nodes.view.topology().failover() && !nodes.is_empty() {
+            // K6: the operator vouches for these nodes, so a crash loop no longer delays their return.
+            let snapshot = ClusterSnapshot::poll_majority(view_nodes.handles()).await;
+            timers::ask(&view_nodes.view, &snapshot, forget_failures(&nodes), |_| {
+                true
+            })
+            .await;
         }
         let mut report = Executor::new(self, &view_nodes, Goal::Keep)
             .readmitting(nodes.clone(), view_nodes.handles())

@@ -468,25 +468,34 @@ async fn timers_run_as_specified() {
             }
             server.age_timers(STEP);
         }
-        // Redis 6.2 does not apply the second setting to scripts.
-        let count = if edition == Edition::Redis62 { 1 } else { 2 };
-        for &setting in &["maxmemory", "min-replicas-to-write"][..count] {
-            let set = |value| {
-                redis::cmd("CONFIG")
-                    .arg(("SET", setting, value))
-                    .exec(&mut server.client())
-            };
-            set(1).expect("CONFIG");
-            let found = ask(&node, timers(view, setting, ""), REQUEST_TIMEOUT).await;
-            let Ok(Reply::Timers(report)) = found else {
-                panic!("{edition:?}: {found:?}")
-            };
-            assert!(!report.accepts_writes, "{edition:?}, {setting}");
-            assert_eq!(
-                report.ages.expect("timers").contains_key(setting),
-                setting == "maxmemory"
-            );
-            set(0).expect("CONFIG");
-        }
+        assert_refusals_are_reported(edition, &server, &node, |name| timers(view, name, "")).await;
+    }
+}
+
+async fn assert_refusals_are_reported(
+    edition: Edition,
+    server: &RedisServer,
+    node: &RedisNode,
+    start: impl Fn(&str) -> Request,
+) {
+    // Redis 6.2 does not apply the second setting to scripts.
+    let count = if edition == Edition::Redis62 { 1 } else { 2 };
+    for &setting in &["maxmemory", "min-replicas-to-write"][..count] {
+        let set = |value| {
+            redis::cmd("CONFIG")
+                .arg(("SET", setting, value))
+                .exec(&mut server.client())
+        };
+        set(1).expect("CONFIG");
+        let found = ask(node, start(setting), REQUEST_TIMEOUT).await;
+        let Ok(Reply::Timers(report)) = found else {
+            panic!("{edition:?}: {found:?}")
+        };
+        assert!(!report.accepts_writes, "{edition:?}, {setting}");
+        assert_eq!(
+            report.ages.expect("timers").contains_key(setting),
+            setting == "maxmemory"
+        );
+        set(0).expect("CONFIG");
     }
 }

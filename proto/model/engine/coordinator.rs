@@ -217,6 +217,10 @@ impl Explored {
 
     fn ask_timers(&self, world: &mut World, transition: &mut Transition) {
         let (tick, now) = (world.tick, mutations::coordinator_clock(world.tick));
+        for name in transition.unknown_quarantine_ages(now) {
+            let reply = faults::ask(&world.nodes[home_of(&name)], at(tick), &Request::PriorState);
+            transition.on_quarantine_age(now, &name, &reply);
+        }
         let Some(update) = transition.timer_update(now) else {
             return;
         };
@@ -481,11 +485,13 @@ impl Explored {
         let (_, request) = world.orders.remove(position.unwrap());
         let scenario = &self.scenario;
         // The quarantine's start time matters only if a process can resume the wait.
-        let now = at(if scenario.starters.is_empty() {
-            0
-        } else {
-            world.tick
-        });
+        let now = at(
+            if scenario.starters.is_empty() && !scenario.has_short_lives {
+                0
+            } else {
+                world.tick
+            },
+        );
         let is_turned = faults::is_turned(scenario, &world.nodes[order.to]);
         let reply = world.nodes[order.to].update(|table| {
             let obey = |table: &mut LockTable| mutations::obey(scenario, table, now, &request);

@@ -112,6 +112,12 @@ impl RefreshSignal {
         self.exit_steps.subscribe()
     }
 
+    /// Ends the wait for a failover that would delay the exit.
+    pub(crate) fn cancel_exit_steps(&self) {
+        let _hook = self.outage_hook.0.lock().take();
+        self.exit_steps.send_replace(());
+    }
+
     pub(crate) async fn await_exit_steps(&self, deadline: Instant) {
         if !self.exit_steps.is_closed() {
             clock::within(Some(deadline), self.exit_steps.closed()).await;

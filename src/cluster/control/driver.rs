@@ -7,10 +7,11 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join;
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::cluster::control::fan_out::send_all;
+use crate::cluster::control::fan_out::{ask_all, send_all};
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::control::timers;
 use crate::cluster::nodes::NodeHandle;
@@ -67,15 +68,38 @@ pub(crate) async fn observe(
             transition.on_clock_step(&handle.name);
         }
     }
-    if let Some(update) = transition.timer_update(now) {
-        let view = Arc::clone(transition.view());
-        let is_reliable = |node: NodeIndex| {
-            snapshot.servers[node.get()].served().is_some()
-                && !handles[node.get()].node.was_clock_stepped()
-        };
-        let reports = timers::ask(&view, snapshot, update, is_reliable).await;
-        if let Some(timers) = reports.agreed(&view) {
-            transition.on_timers(clock::now(), timers);
+    read_waits(transition, handles, snapshot).await;
+}
+
+async fn read_waits(
+    transition: &mut Transition,
+    handles: &[NodeHandle],
+    snapshot: &ClusterSnapshot,
+) {
+    let (now, view) = (clock::now(), Arc::clone(transition.view()));
+    let is_reliable = |node: NodeIndex| {
+        snapshot.servers[node.get()].served().is_some()
+            && !handles[node.get()].node.was_clock_stepped()
+    };
+    let update = transition.timer_update(now);
+    let timers = async {
+        timers::ask(&view, snapshot, update?, is_reliable)
+            .await
+            .agreed(&view)
+    };
+    let unknown = transition.unknown_quarantine_ages(now);
+    let waiting: Vec<_> = handles
+        .iter()
+        .filter(|it| unknown.iter().any(|name| **name == *it.name))
+        .cloned()
+        .collect();
+    let (timers, answers) = join(timers, ask_all(&waiting, |_| Request::PriorState)).await;
+    if let Some(timers) = timers {
+        transition.on_timers(clock::now(), timers);
+    }
+    for (handle, answer) in waiting.iter().zip(answers) {
+        if let Ok(reply) = answer {
+            transition.on_quarantine_age(clock::now(), &handle.name, &reply);
         }
     }
 }

@@ -23,14 +23,14 @@ use crate::runtime::random::fresh_nonce;
 /// Keeps the reconciler running, even if the router is dropped.
 struct DueSteps {
     membership: Arc<Membership>,
-    _running: watch::Receiver<()>,
+    running: watch::Receiver<()>,
 }
 
 impl DueSteps {
     /// Makes an exit wait until the result is dropped.
     fn new(membership: Arc<Membership>, executor: &Executor) -> Arc<Self> {
         let steps = Arc::new(Self {
-            _running: membership.current().refresh.begin_exit_steps(),
+            running: membership.current().refresh.begin_exit_steps(),
             membership,
         });
         let exit_work = &executor.application.exit_work;
@@ -155,8 +155,13 @@ pub(crate) fn stay_for_failover(membership: &Arc<Membership>, executor: &Executo
         if let Some(membership) = membership.upgrade().filter(|_| clock::now() < until) {
             let limit = exit_deadline(&membership.current());
             let steps = DueSteps::new(membership, &executor);
-            executor
-                .spawn(async move { _ = clock::within(Some(limit), begin_failover(&steps)).await });
+            let mut canceled = steps.running.clone();
+            executor.spawn(async move {
+                tokio::select! {
+                    _ = canceled.changed() => {}
+                    _ = clock::within(Some(limit), begin_failover(&steps)) => {}
+                }
+            });
         }
     });
 }

@@ -295,3 +295,35 @@ fn a_sealed_restart_keeps_its_leases() {
     succeed(&testbed, "ringlock readmit c --wait");
     guard.extend().unwrap();
 }
+
+#[test]
+fn a_crash_loop_fails_over_until_an_operator_readmits_the_node() {
+    let mut testbed = start(3, "max_ttl = \"10s\"\nview_lease = \"1s\"");
+    let router = connect(&testbed);
+    let lives = |testbed: &Testbed| {
+        let read = redis::Cmd::hget("ringlock!m", "timers");
+        let timers: Option<String> = read.query(&mut testbed.servers[0].client()).unwrap();
+        timers.unwrap_or_default().matches(":life:").count()
+    };
+    for crash in 1..=3 {
+        testbed.servers[2].restart();
+        wait_until(TIMEOUT, "the restart is recorded", || {
+            lives(&testbed) == crash
+        });
+    }
+    wait_until(TIMEOUT, "the node is out", || {
+        &*router.route(KEY).unwrap().owner != "c"
+    });
+    assert!(
+        status(&testbed)["nodes"][2]["reason"]
+            .as_str()
+            .unwrap()
+            .contains("it is out")
+    );
+    let began = std::time::Instant::now();
+    succeed(&testbed, "ringlock readmit c --wait");
+    assert!(
+        began.elapsed() < TIMEOUT,
+        "it has waited for eleven times max_ttl"
+    );
+}

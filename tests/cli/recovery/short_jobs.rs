@@ -32,10 +32,18 @@ fn field(testbed: &Testbed, name: &str) -> Option<String> {
         .unwrap()
 }
 
-/// Lets `seconds` pass on the timers of the servers that have stayed up. Returns true if both have one.
+/// Lets `seconds` pass on all servers. Returns true if both that have stayed up have a timer.
 fn age_timers(testbed: &Testbed, seconds: u64) -> bool {
+    age_quarantine(testbed, seconds);
     let counts = [0, 1].map(|node| testbed.servers[node].age_timers(Duration::from_secs(seconds)));
     counts.iter().all(|&it| it > 0)
+}
+
+fn age_quarantine(testbed: &Testbed, seconds: u64) {
+    const SCRIPT: &str = "if redis.call('HGET', KEYS[1], 'since') then redis.call('HINCRBY', KEYS[1], 'since', ARGV[1]) end";
+    let mut age = redis::cmd("EVAL");
+    age.arg((SCRIPT, 1, "ringlock!m", -1000 * seconds.cast_signed()));
+    age.exec(&mut testbed.servers[2].client()).unwrap();
 }
 
 fn run_jobs_until_it_serves(testbed: &Testbed) {
@@ -182,9 +190,7 @@ fn a_job_neither_credits_nor_disturbs_the_wait_of_an_earlier_version() {
         let forget = redis::Cmd::hdel("ringlock!m", "timers");
         forget.exec(&mut server.client()).unwrap();
     }
-    redis::Cmd::hincr("ringlock!m", "since", -60_000)
-        .exec(&mut testbed.servers[2].client())
-        .unwrap();
+    age_quarantine(&testbed, 60);
     assert_eq!(run_job(&testbed), 3);
     assert_eq!(field(&testbed, "nonce"), before);
 }
@@ -201,6 +207,10 @@ fn no_single_clock_ends_a_quarantine_or_a_failover() {
         assert!(testbed.servers[0].age_timers(Duration::from_secs(60)) > 0);
         assert_eq!(run_job(&testbed), 3);
         testbed.servers[1].age_timers(Duration::from_secs(60));
+        if !has_failover {
+            assert_eq!(run_job(&testbed), 3, "the node's own clock must agree");
+            age_quarantine(&testbed, 60);
+        }
         assert_eq!(run_job(&testbed), 0);
     }
 }
@@ -224,7 +234,9 @@ fn jobs_fail_over_a_server_that_cannot_grant_and_return_its_keys() {
         let failover = || testbed.run(&["status", "--json"]).json()["failover"].clone();
         fault(&testbed.servers[2], true);
         assert_eq!(run_job(&testbed), 3);
-        assert!(age_timers(&testbed, 60));
+        for server in &testbed.servers[..2] {
+            assert!(server.age_timers(Duration::from_secs(60)) > 0);
+        }
         assert_eq!(run_job(&testbed), 0);
 
         fault(&testbed.servers[2], false);
@@ -263,4 +275,26 @@ fn a_resumed_change_credits_the_time_before_its_interruption() {
         resumed.elapsed() < Duration::from_secs(30),
         "it has waited for max_ttl"
     );
+}
+
+#[test]
+fn a_signal_ends_a_job_that_stays_to_begin_a_failover() {
+    let mut testbed = Testbed::with_times(3, 3, 1, "view_lease = \"600s\"\nfailover = true");
+    testbed.servers[2].kill();
+    let scripts = || testbed.servers[0].call_count("evalsha");
+    let before = scripts();
+    let mut job = testbed
+        .command(&["exec", "-n", "orders/42", "--", "true"])
+        .spawn()
+        .unwrap();
+    wait_until(QUARANTINE, "it has polled twice", || {
+        scripts() >= before + 5
+    });
+    rustix::process::kill_process(
+        rustix::process::Pid::from_child(&job),
+        rustix::process::Signal::TERM,
+    )
+    .unwrap();
+    wait_until(QUARANTINE, "it exits", || job.try_wait().unwrap().is_some());
+    assert_eq!(job.wait().unwrap().code(), Some(143));
 }

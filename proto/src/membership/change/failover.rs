@@ -3,7 +3,7 @@
 //!
 //! [`Transition`](super::transition::Transition) moves the keys through an ordinary joint phase, which is
 //! safe for any choice. So these rules affect only availability. A router knows its own polls, and the
-//! [record](record) that all processes keep in the members' timers.
+//! record that all processes keep in the members' timers.
 
 mod contact;
 mod record;
@@ -38,6 +38,19 @@ pub fn poll_interval(view: &View) -> Duration {
 /// Returns how long a member must fail before a router acts.
 pub fn patience(view: &View) -> Duration {
     view.view_lease() / 3
+}
+
+/// Returns the change that drops the failures of these members from the record, once an operator has
+/// repaired them.
+pub fn forget_failures<'a>(names: impl IntoIterator<Item = &'a String>) -> TimerUpdate {
+    let timers = Timers::default();
+    let prefixes = |name: &String| {
+        [Kind::Alarm, Kind::Return, Kind::Life].map(|it| Record::new(&timers, name).prefix(it))
+    };
+    TimerUpdate {
+        start: Vec::new(),
+        stop: names.into_iter().flat_map(prefixes).collect(),
+    }
 }
 
 /// The result of the rules.

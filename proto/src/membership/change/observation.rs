@@ -1,6 +1,7 @@
 //! What a coordinator has observed of one node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::membership::planned_restart::seal::is_sealed;
 use crate::node::message::{Incarnation, NodeState, NodeStatus, Nonce};
@@ -13,6 +14,8 @@ pub(crate) struct NodeObservation {
     pub(crate) status: Option<NodeStatus>,
     /// The node's quarantine nonce, and when that nonce was first observed.
     pub(crate) quarantined: Option<(Nonce, Instant)>,
+    /// When the server reported the age of that quarantine, and that age by its clock.
+    pub(crate) quarantined_for: Option<(Instant, Duration)>,
     /// The highest epoch that the node was seen to serve as a member.
     pub(crate) reached: u32,
     /// The placeholder that the view lists for the node, and when a majority was first seen to
@@ -38,6 +41,9 @@ impl NodeObservation {
         listed: Option<&Nonce>,
         status: Option<NodeStatus>,
     ) {
+        if status != self.status {
+            self.quarantined_for = None;
+        }
         if let Some(status) = &status {
             let has_seal = status.nonce.as_deref().is_some_and(is_sealed);
             if has_seal && status.standing() == NodeState::Quarantined {

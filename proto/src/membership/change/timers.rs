@@ -12,6 +12,7 @@ use ringlock_ring::NodeIndex;
 use crate::membership::configuration::view::View;
 use crate::node::timer_table::Ages;
 use crate::quorum::majority;
+use crate::time::{Instant, certainly_passed, with_drift_margin};
 
 /// The timers on which a majority of the members agrees.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -56,6 +57,11 @@ impl Timers {
         from.take_while(move |(name, _)| name.starts_with(&prefix))
             .map(|(name, &age)| (name.as_str(), age))
     }
+}
+
+/// Returns when `wait` has certainly passed, if servers have measured `age` of it by the time `at`.
+pub(super) fn end_of_wait(wait: Duration, age: Duration, at: Instant) -> Instant {
+    at + with_drift_margin(wait).saturating_sub(certainly_passed(age))
 }
 
 /// Returns the name of the timer that starts once a majority serves the joint phase of `view` (P3).

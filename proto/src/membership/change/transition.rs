@@ -47,14 +47,14 @@ use crate::membership::change::abort::TransitionStop;
 use crate::membership::change::observation::NodeObservation;
 pub use crate::membership::change::obstacle::Obstacle;
 pub use crate::membership::change::requests::{adopt, adopt_under, quarantine, seal};
-use crate::membership::change::timers::{Timers, joint_timer};
+use crate::membership::change::timers::{Timers, end_of_wait, joint_timer};
 use crate::membership::configuration::topology::{Topology, TopologyError};
 use crate::membership::configuration::view::{Names, Nonces, View};
 use crate::membership::recovery::foreign_views::ForeignViews;
 use crate::node::message::{NodeState, NodeStatus, Nonce, Request, ViewId};
 use crate::node::timer_table::TimerUpdate;
 use crate::quorum::majority;
-use crate::time::{Instant, certainly_passed, with_drift_margin};
+use crate::time::{Instant, with_drift_margin};
 
 /// A coordinator's goal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -287,9 +287,8 @@ impl Transition {
     /// Returns when `wait` ends by the timer `name`, or [`Instant::MAX`] if none was read.
     fn credited_end(&self, name: &str, wait: Duration) -> Instant {
         let (timers, read_at) = &self.timers;
-        timers.age(name).map_or(Instant::MAX, |age| {
-            *read_at + with_drift_margin(wait).saturating_sub(certainly_passed(age))
-        })
+        let age = timers.age(name);
+        age.map_or(Instant::MAX, |age| end_of_wait(wait, age, *read_at))
     }
 
     /// Returns true if `node` was seen to serve `epoch` or a later one as a member.

@@ -48,7 +48,7 @@ pub(crate) struct Advice {
     /// The nodes that Sentinel or a Redis Cluster fails over.
     #[serde(skip)]
     managed: Vec<String>,
-    /// Whether routers are about to move keys by themselves.
+    /// Whether routers make or keep all keys available by themselves.
     #[serde(skip)]
     is_automatic: bool,
     /// Whether a `force` has begun and not finished.
@@ -91,7 +91,8 @@ impl Advice {
         let mut lines: Vec<String> = unlisted.chain(steps).collect();
         if self.is_automatic {
             lines.push(
-                "the keys need no action: any process that uses the cluster moves them".into(),
+                "the keys need no action: any process that uses the cluster takes the next step"
+                    .into(),
             );
         }
         if !self.possible_members.is_empty() {
@@ -288,6 +289,8 @@ impl ClusterSnapshot<'_> {
             let names = returning.join(" ");
             advice.run(format!("ringlock readmit {names} --wait"), READMITS);
         }
+        advice.is_automatic =
+            view.planned_next().is_none() && self.failover_outlook().needs_no_action();
         if view.topology().failover() && view.planned_next().is_none() && returning.is_empty() {
             self.add_failover(view, advice);
         }
@@ -311,7 +314,6 @@ impl ClusterSnapshot<'_> {
                 );
             }
         }
-        advice.is_automatic = self.failover_outlook().has_moves();
     }
 
     /// Fails if no server could be queried.

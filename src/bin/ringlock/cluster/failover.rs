@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock::proto::membership::failover::{Contact, Detector, MemberPoll, Move};
+use ringlock::proto::membership::failover::{Contact, Detector, MemberPoll, Move, patience};
 use ringlock::proto::membership::timers::Timers;
+use ringlock::proto::membership::topology::Node;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::time::Instant;
 
@@ -56,8 +57,25 @@ impl ClusterSnapshot<'_> {
 }
 
 impl FailoverOutlook {
-    pub(crate) fn has_moves(&self) -> bool {
-        !self.moves.is_empty()
+    /// Returns true if a member cannot grant or is out, and routers take care of each such member.
+    pub(crate) fn needs_no_action(&self) -> bool {
+        let Some(view) = &self.view else { return false };
+        let is_unwell = |(_, poll): &(&Node, &MemberPoll)| poll.contact != Contact::Serving;
+        let mut unwell = view.members().zip(&self.polls).filter(is_unwell).peekable();
+        let is_handled = |(node, poll): (&Node, &MemberPoll)| {
+            let will_move = self.time_left(&node.name).is_some() && !self.is_disputed(&node.name);
+            will_move || !poll.contact.fails() || view.out().contains(&node.name)
+        };
+        (unwell.peek().is_some() || !self.moves.is_empty()) && unwell.all(is_handled)
+    }
+
+    /// Returns true if the failover of the member `name` is put off, because earlier ones were rolled back.
+    fn is_disputed(&self, name: &str) -> bool {
+        let own = self.moves.iter().find(|it| it.name == name);
+        let own = own.zip(self.view.as_ref());
+        own.is_some_and(|(it, view)| {
+            !view.out().contains(name) && it.starts_at > NOW + patience(view)
+        })
     }
 
     /// Returns the time until the keys of the member `name` have moved, if they will.
@@ -74,8 +92,11 @@ impl FailoverOutlook {
             seconds => format!("in about {}", span(Duration::from_secs(seconds + 1))),
         });
         Some(match (view.out().contains(name), when) {
-            (true, Some(when)) => format!("it is out: its keys are back from other nodes {when}"),
+            (true, Some(when)) => format!("it is out, and has its keys back {when}"),
             (true, None) => "it is out: other nodes have its keys until it has recovered".into(),
+            (false, _) if self.is_disputed(name) => {
+                "its keys stay, because another process has rolled back its last failovers".into()
+            }
             (false, Some(when)) if view.is_moving(name) => {
                 format!("its keys fail over to other nodes {when}")
             }
@@ -91,7 +112,7 @@ impl FailoverOutlook {
         let serves = |it: &&MemberPoll| matches!(it.contact, Contact::Serving | Contact::Refusing);
         let (serving, all) = (self.polls.iter().filter(serves).count(), view.len());
         (serving == view.confirming()).then(|| {
-            format!("warning: only {serving} of {all} nodes serve, so one more failure or restart would stop every key")
+            format!("warning: only {serving} of {all} nodes are up, so one more failure or restart would stop every key")
         })
     }
 }

@@ -263,14 +263,31 @@ async fn attempt(
             continue;
         }
         // Release any entries left by the attempts before the process exits.
-        router.shutdown().await;
-        return match turn? {
+        return match shut_down(router, turn, &mut signals).await? {
             RoundOutcome::Signalled(signal) => Ok(ExitCode::from(killed_by(signal.as_raw()))),
             RoundOutcome::Over { granted, end, lost } => {
                 report(options, granted, end, lost, output)
             }
         };
     }
+}
+
+/// Shuts the router down. After a failed call that can include the start of a failover, which a signal ends.
+async fn shut_down(
+    router: Router,
+    mut turn: Result<RoundOutcome, Failure>,
+    signals: &mut Signals,
+) -> Result<RoundOutcome, Failure> {
+    let mut shutdown = std::pin::pin!(router.clone().shutdown());
+    if turn.is_err() {
+        tokio::select! {
+            _ = &mut shutdown => return turn,
+            signal = signals.end() => turn = Ok(RoundOutcome::Signalled(signal)),
+        }
+    }
+    router.hurry_shutdown();
+    shutdown.await;
+    turn
 }
 
 /// The outcome of one round of waiting for the lock and running the command.

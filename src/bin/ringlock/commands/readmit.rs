@@ -233,7 +233,7 @@ async fn wait(
         done = readmit => done,
         exit = interrupts.recv() => {
             let message = "interrupted; completed steps remain in effect";
-            Err(Failure::new(exit, message).next("let the command run for max_ttl + view_lease plus a few seconds (up to 30s with distant servers), and with replicas above 1 for another max_ttl"))
+            Err(Failure::new(exit, message).next("let the command run for max_ttl + view_lease plus a few seconds (up to 30s with distant servers), with replicas above 1 for another max_ttl, and after a failover until the keys are back"))
         }
     }
 }

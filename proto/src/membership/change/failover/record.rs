@@ -33,7 +33,7 @@ impl<'a> Record<'a> {
         Self { timers, member }
     }
 
-    fn prefix(&self, kind: Kind) -> String {
+    pub(super) fn prefix(&self, kind: Kind) -> String {
         let kind = match kind {
             Kind::Alarm => "alarm",
             Kind::Return => "return",

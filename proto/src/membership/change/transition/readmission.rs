@@ -14,6 +14,7 @@ use ringlock_ring::NodeIndex;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::membership::change::requests::{quarantine, quarantine_with_view};
+use crate::membership::change::timers::end_of_wait;
 use crate::membership::change::transition::Transition;
 use crate::membership::planned_restart::seal::{has_all_entries, is_sealed, unsealed};
 use crate::membership::recovery::foreign_views::ForeignViews;
@@ -24,7 +25,7 @@ use crate::membership::recovery::quarantine_record::{
 use crate::membership::servers::placeholder::{
     excluded_at, min_record_epoch, placeholder, replaces,
 };
-use crate::node::message::{NodeState, NodeStatus, Nonce, Request};
+use crate::node::message::{NodeState, NodeStatus, Nonce, Reply, Request};
 use crate::time::{Instant, with_drift_margin};
 
 /// The next step for a member whose server is quarantined under an unlisted nonce.
@@ -142,8 +143,7 @@ impl Transition {
             // M3: a server that keeps restarting is not admitted, and uses up no epochs.
             let stable_at = after(*since, expiry_wait(&self.view));
             let due = excluded.map(|(_, at)| after(*at, exclusion_wait(&self.view)).max(stable_at));
-            let credited =
-                self.credited_end(&self.readmission_timer(node)?, exclusion_wait(&self.view));
+            let credited = self.credited_readmission(node, exclusion_wait(&self.view));
             return Some(ReadmissionStep::Admit(due.map(|due| due.min(credited))));
         }
         // M2: without a seal, the previous server may still be granting locks. A wait would prove
@@ -162,7 +162,7 @@ impl Transition {
             let watched = observation.watched_since.unwrap_or(*since);
             (watched.min(*since), expiry_wait(&self.view))
         };
-        let credited = self.credited_end(&self.readmission_timer(node)?, wait);
+        let credited = self.credited_readmission(node, wait);
         Some(ReadmissionStep::Admit(Some(
             after(start, wait).min(credited),
         )))
@@ -175,12 +175,42 @@ impl Transition {
         Some(format!("readmission:{:x}", xxh3_128(nonces.as_bytes())))
     }
 
-    /// Returns the timers of the readmissions whose waits are running.
-    pub(super) fn readmission_timers(&self, now: Instant) -> impl Iterator<Item = String> {
+    /// Returns when `wait` has passed both by that timer and on the clock of the node's own server.
+    fn credited_readmission(&self, node: NodeIndex, wait: Duration) -> Instant {
+        let own = self.observations[&self.view.member(node).name].quarantined_for;
+        let timer = self.readmission_timer(node);
+        own.zip(timer).map_or(Instant::MAX, |((at, age), timer)| {
+            self.credited_end(&timer, wait)
+                .max(end_of_wait(wait, age, at))
+        })
+    }
+
+    /// Returns the members whose readmission waits are running.
+    fn running_readmissions(&self, now: Instant) -> impl Iterator<Item = String> {
         // An excluded node has a due time only once a majority was seen to serve its placeholder.
         let changes = self.nonce_changes().into_iter();
         let running = changes.filter(move |(_, (_, due))| due.is_some_and(|due| now < due));
-        running.filter_map(|(name, _)| self.readmission_timer(self.view.index_of(&name)?))
+        running.map(|(name, _)| name)
+    }
+
+    pub(super) fn readmission_timers(&self, now: Instant) -> impl Iterator<Item = String> {
+        let running = self.running_readmissions(now);
+        running.filter_map(|name| self.readmission_timer(self.view.index_of(&name)?))
+    }
+
+    /// Returns the members to send PAST, because they wait and have not reported for how long (M13).
+    pub fn unknown_quarantine_ages(&self, now: Instant) -> Vec<String> {
+        let is_unknown = |name: &String| self.observations[name].quarantined_for.is_none();
+        self.running_readmissions(now).filter(is_unknown).collect()
+    }
+
+    /// Records a member's answer to PAST, before any other observation.
+    pub fn on_quarantine_age(&mut self, now: Instant, name: &str, reply: &Reply) {
+        if let (Some(observation), Reply::PriorState(prior)) =
+            (self.observations.get_mut(name), reply)
+        {
+            observation.quarantined_for = prior.quarantined_for.map(|age| (now, age));
+        }
     }
 
     /// Starts the wait of each excluded node whose placeholder a majority now serves.

@@ -38,7 +38,9 @@ pub(crate) fn check_failover(view: &View, outlook: &FailoverOutlook, report: &mu
     let topology = view.target();
     let is_sharded = topology.replicas == 1 || topology.overrides.iter().any(|it| it.replicas == 1);
     if topology.failover() {
-        report.ok(CHECK, None, "on");
+        if view.members().all(|it| outlook.note(&it.name).is_none()) {
+            report.ok(CHECK, None, "on");
+        }
     } else if is_sharded
         && topology
             .clone()
