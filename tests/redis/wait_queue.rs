@@ -144,7 +144,7 @@ fn the_script_matches_the_reference() {
 fn faulty_scripts_are_detected() {
     let server = RedisServer::start();
     for (correct, faulty) in [
-        ("math.min(ticket or tail, tail)", "tail"),
+        ("ticket or tail", "tail"),
         (" and not are_readers", ""),
         (") > 0", ") >= 0"),
         ("ARGV[1] == 'follow'", "false"),

@@ -135,11 +135,11 @@ pub struct WaitQueue(Vec<(u64, WaiterId)>);
 
 impl WaitQueue {
     /// Adds `waiter` unless it is queued already, and returns its position. It joins at the tail,
-    /// or with its earlier `ticket` if that is lower.
+    /// or with its earlier `ticket`, so that waiters keep their order even in a new queue.
     pub fn join(&mut self, waiter: WaiterId, ticket: Option<u64>) -> Position {
         let ahead = self.index(waiter).unwrap_or_else(|| {
             let tail = self.0.last().map_or(1, |&(last, _)| last + 1);
-            let entry = (ticket.map_or(tail, |ticket| ticket.min(tail)), waiter);
+            let entry = (ticket.unwrap_or(tail), waiter);
             let index = self.0.partition_point(|&other| other < entry);
             self.0.insert(index, entry);
             index

@@ -231,7 +231,7 @@ async fn a_large_call_is_seen_while_its_node_is_out_and_after_its_return() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiters_keep_their_order_when_their_connections_drop() {
+async fn waiters_keep_their_order_when_their_connections_and_their_queue_are_lost() {
     const WAITERS: usize = 5;
     let mut scene = Scene {
         cluster: Cluster::start(Arm::Redis, 1),
@@ -246,8 +246,9 @@ async fn waiters_keep_their_order_when_their_connections_drop() {
         scene.until_queued(&holder, KEY, count).await;
     }
     scene.interrupt(&holder).await;
-    // The old places stay until it is their turn.
-    scene.until_queued(&holder, KEY, 2 * WAITERS).await;
+    let forget = redis::Cmd::del(format!("ringlock!q:{KEY}"));
+    forget.exec(&mut scene.owner(&holder).client()).unwrap();
+    scene.until_queued(&holder, KEY, WAITERS).await;
     drop(lock);
     let fences = futures_util::future::try_join_all(waiters).await.unwrap();
     assert!(fences.is_sorted(), "{fences:?}");

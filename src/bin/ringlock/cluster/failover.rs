@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::failover::{Contact, Detector, MemberPoll, Move, patience};
 use ringlock::proto::membership::timers::Timers;
 use ringlock::proto::membership::topology::Node;
@@ -66,7 +67,8 @@ impl FailoverOutlook {
             let will_move = self.time_left(&node.name).is_some() && !self.is_disputed(&node.name);
             will_move || !poll.contact.fails() || view.out().contains(&node.name)
         };
-        (unwell.peek().is_some() || !self.moves.is_empty()) && unwell.all(is_handled)
+        let is_moving = view.is_automatic_change() || !self.moves.is_empty();
+        (unwell.peek().is_some() || is_moving) && unwell.all(is_handled)
     }
 
     /// Returns true if the failover of the member `name` is put off, because earlier ones were rolled back.
@@ -92,6 +94,10 @@ impl FailoverOutlook {
             seconds => format!("in about {}", span(Duration::from_secs(seconds + 1))),
         });
         Some(match (view.out().contains(name), when) {
+            (true, Some(when)) if self.time_left(name) > Some(3 * view.max_ttl()) => format!(
+                "it is out after a crash loop, and has its keys back {when}, or sooner with `ringlock readmit {} --wait`",
+                shell_quote(name)
+            ),
             (true, Some(when)) => format!("it is out, and has its keys back {when}"),
             (true, None) => "it is out: other nodes have its keys until it has recovered".into(),
             (false, _) if self.is_disputed(name) => {

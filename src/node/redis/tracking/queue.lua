@@ -66,7 +66,7 @@ if not ahead then
     if not last or wants_permits and select(2, admitted()) >= weight(waiter) then return {} end
   end
   local tail = (last or 0) + 1
-  ticket = math.min(ticket or tail, tail)
+  ticket = ticket or tail
   redis.call('ZADD', queue, ticket, waiter)
   ahead = redis.call('ZRANK', queue, waiter)
 elseif not ticket then
