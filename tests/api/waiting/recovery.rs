@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use redis::Commands;
-use ringlock::{OnDataLoss, Router, RouterBuilder};
+use ringlock::{Fence, Guard, OnDataLoss, Router, RouterBuilder};
 use ringlock_test_support::{Arm, Cluster, KEY, TEST_TIMEOUT, TestNode, eventually, ms, until_ok};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -66,6 +67,13 @@ impl Scene {
         let mut client = self.owner(router).client();
         let mut queued = || client.zcard::<_, usize>(format!("ringlock!q:{key}"));
         eventually(3 * TEST_TIMEOUT, "they queue", || queued() == Ok(count)).await;
+    }
+
+    /// Returns the processes of the waiters for [`KEY`], in the order of the owner's queue.
+    fn queued_processes(&mut self, router: &Router) -> Vec<String> {
+        let mut client = self.owner(router).client();
+        let waiters: Vec<String> = client.zrange(format!("ringlock!q:{KEY}"), 0, -1).unwrap();
+        waiters.iter().map(|id| id[..16].to_owned()).collect()
     }
 }
 
@@ -230,26 +238,64 @@ async fn a_large_call_is_seen_while_its_node_is_out_and_after_its_return() {
     drop(timeout(ms(2_230), waiter).await.unwrap().unwrap().unwrap());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn waiters_keep_their_order_when_their_connections_and_their_queue_are_lost() {
-    const WAITERS: usize = 5;
-    let mut scene = Scene {
-        cluster: Cluster::start(Arm::Redis, 1),
-        outage: Outage::DroppedConnections,
-    };
-    let holder = scene.router().await;
-    let lock = holder.acquire(KEY).keep_alive().await.unwrap();
-    let mut waiters = Vec::new();
-    for count in 1..=WAITERS {
-        let call = scene.router().await.acquire(KEY).wait(LONG_WAIT);
-        waiters.push(tokio::spawn(async move { call.await.unwrap().fence() }));
-        scene.until_queued(&holder, KEY, count).await;
+/// Five processes that wait for a held key, and then lose their connections.
+struct DisconnectedWaiters {
+    scene: Scene,
+    holder: Router,
+    lock: Guard,
+    fences: Vec<JoinHandle<Fence>>,
+    /// The order of the processes before the outage.
+    order: Vec<String>,
+}
+
+impl DisconnectedWaiters {
+    const COUNT: usize = 5;
+
+    async fn new() -> Self {
+        let mut scene = Scene {
+            cluster: Cluster::start(Arm::Redis, 1),
+            outage: Outage::DroppedConnections,
+        };
+        let holder = scene.router().await;
+        let lock = holder.acquire(KEY).keep_alive().await.unwrap();
+        let mut fences = Vec::new();
+        for count in 1..=Self::COUNT {
+            let call = scene.router().await.acquire(KEY).wait(LONG_WAIT);
+            fences.push(tokio::spawn(async move { call.await.unwrap().fence() }));
+            scene.until_queued(&holder, KEY, count).await;
+        }
+        let order = scene.queued_processes(&holder);
+        // The only thread reads the last waiter's ticket during these round trips.
+        drop(scene.router().await);
+        scene.interrupt(&holder).await;
+        Self {
+            scene,
+            holder,
+            lock,
+            fences,
+            order,
+        }
     }
-    scene.interrupt(&holder).await;
-    let forget = redis::Cmd::del(format!("ringlock!q:{KEY}"));
-    forget.exec(&mut scene.owner(&holder).client()).unwrap();
-    scene.until_queued(&holder, KEY, WAITERS).await;
-    drop(lock);
-    let fences = futures_util::future::try_join_all(waiters).await.unwrap();
+}
+
+#[tokio::test]
+async fn waiters_are_served_in_order_after_their_connections_drop() {
+    let mut waiters = DisconnectedWaiters::new().await;
+    // Each has its old place and a new one.
+    let places = 2 * DisconnectedWaiters::COUNT;
+    let holder = &waiters.holder;
+    waiters.scene.until_queued(holder, KEY, places).await;
+    drop(waiters.lock);
+    let fences = try_join_all(waiters.fences).await.unwrap();
     assert!(fences.is_sorted(), "{fences:?}");
+}
+
+#[tokio::test]
+async fn waiters_rebuild_a_lost_queue_in_its_order() {
+    let mut waiters = DisconnectedWaiters::new().await;
+    let (scene, holder) = (&mut waiters.scene, &waiters.holder);
+    let forget = redis::Cmd::del(format!("ringlock!q:{KEY}"));
+    forget.exec(&mut scene.owner(holder).client()).unwrap();
+    scene.until_queued(holder, KEY, waiters.order.len()).await;
+    assert_eq!(scene.queued_processes(holder), waiters.order);
 }
