@@ -105,14 +105,18 @@ async fn connect(cluster: &Cluster, limit: u16) -> Permits {
     router.permits(KEY)
 }
 
-proptest! {
-    #![proptest_config(Config {
-        cases: amount(100, 3_000) as u32,
+fn config(cases: usize) -> Config {
+    Config {
+        cases: cases as u32,
         rng_seed: RngSeed::Fixed(seed()),
         failure_persistence: None,
         max_shrink_iters: 100,
         ..Config::default()
-    })]
+    }
+}
+
+proptest! {
+    #![proptest_config(config(amount(100, 3_000)))]
 
     #[test]
     #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
@@ -121,6 +125,11 @@ proptest! {
     ) {
         workload.run(workload.promise())?;
     }
+}
+
+proptest! {
+    // Each case simulates minutes in which calls keep passing.
+    #![proptest_config(config(amount(20, 600)))]
 
     #[test]
     #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
