@@ -9,16 +9,23 @@ if #ARGV == 2 and redis.pcall('GET', KEYS[1]) == ARGV[1] then
   return ARGV[2]
 end
 
-local held = redis.call('MGET', unpack(KEYS))
-local ours = {}
-for i = 1, #KEYS do
-  if held[i] == ARGV[i] then ours[#ours + 1] = KEYS[i] end
+-- Locals, because each use of a global is a table lookup.
+local keys, tokens = KEYS, ARGV
+local count, mark = #keys, tokens[#tokens]
+local held = redis.call('MGET', unpack(keys))
+local all_ours = true
+for i = 1, count do
+  if held[i] ~= tokens[i] then all_ours = false break end
+end
+if all_ours then
+  redis.call('DEL', unpack(keys))
+  return mark
+end
+
+local ours, replies = {}, {}
+for i = 1, count do
+  replies[i] = held[i] == tokens[i] and 1 or held[i] and -1 or 0
+  if replies[i] == 1 then ours[#ours + 1] = keys[i] end
 end
 if #ours > 0 then redis.call('DEL', unpack(ours)) end
-if #ours == #KEYS then return ARGV[#ARGV] end
-
-local replies = {}
-for i = 1, #KEYS do
-  replies[i] = held[i] == ARGV[i] and 1 or held[i] and -1 or 0
-end
-return { ARGV[#ARGV], replies }
+return { mark, replies }
