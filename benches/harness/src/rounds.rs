@@ -30,6 +30,8 @@ pub(crate) struct Entry {
     pub(crate) contender: Arc<dyn Contender>,
     /// The servers that the contender uses.
     pub(crate) probes: Vec<Arc<Probe>>,
+    /// Further servers that work during its turns, and do not count as other programs.
+    pub(crate) bystanders: Vec<Arc<Probe>>,
     rounds: Vec<Round>,
     acquire: Histogram<u64>,
     first_failure: Option<String>,
@@ -127,32 +129,35 @@ impl Entry {
             load,
             contender,
             probes: probes.to_vec(),
+            bystanders: Vec::new(),
             rounds: Vec::new(),
             acquire: Histogram::new(3)?,
             first_failure: None,
         })
     }
 
-    fn work(&self) -> Result<Work, Fault> {
+    fn work(probes: &[Arc<Probe>]) -> Result<Work, Fault> {
         let mut all = Work::default();
-        for probe in &self.probes {
+        for probe in probes {
             all.add(&probe.work()?);
         }
         Ok(all)
     }
 
     async fn turn(&mut self) -> Result<(), Fault> {
-        let before = self.work()?;
+        let before = Self::work(&self.probes)?;
+        let bystanders = Self::work(&self.bystanders)?;
         let cpu = cpu_time();
         let (began, machine) = (Instant::now(), machine_time());
         let mut turn = self.contender.turn(&self.load).await?;
         let process_cpu = cpu_time().saturating_sub(cpu);
         let cpu = turn.cpu_time.unwrap_or(process_cpu);
         let machine = machine.and_then(|before| Some(machine_time()?.saturating_sub(before)));
-        let work = self.work()?.since(&before);
+        let work = Self::work(&self.probes)?.since(&before);
+        let bystanders = Self::work(&self.bystanders)?.since(&bystanders);
         let cores = std::thread::available_parallelism()?.get() as f64;
         let others = machine.map(|all| {
-            let others = all.saturating_sub(cpu.max(process_cpu) + work.cpu);
+            let others = all.saturating_sub(cpu.max(process_cpu) + work.cpu + bystanders.cpu);
             others.as_secs_f64() / began.elapsed().as_secs_f64() / cores
         });
         for (index, probe) in self.probes.iter().enumerate().filter(|_| turn.failures > 0) {

@@ -1,9 +1,11 @@
 //! Throughput by cluster size when the servers are the bottleneck.
 //!
 //! Unlimited servers on one machine compete with the client for the same cores, so more nodes add
-//! no capacity. This scene gives each server a small fixed share of a core instead. A lock costs a
-//! lone server on an idle machine more than one of ten, so the rate of one node is the mean of ten
-//! one-node clusters that run at the same time.
+//! no capacity. This scene gives each server a small fixed share of a core instead.
+//!
+//! What a server gets done with that share varies by a fifth from turn to turn, with the machine's
+//! speed and its other load. So one-node clusters run beside the cluster in every turn, and its
+//! speedup is the ratio within that turn.
 //!
 //! Without cgroups, capacity is derived from two measurements: the server CPU time per lock on each
 //! mode's smallest cluster, and the busiest node's share of the keys at each size. CPU time on the
@@ -17,7 +19,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use self::limited::{Limited, LimitedServers, Usage};
+use self::limited::{Limited, LimitedServers, Reference, Usage};
 use super::exclusion;
 use crate::Fault;
 use crate::contenders::fleet::Fleet;
@@ -35,6 +37,10 @@ use crate::statistics::median;
 const SCALE: &str = "scale";
 
 const LOCAL_NODES: usize = 10;
+
+/// The further servers that run as one-node clusters beside every turn.
+const REFERENCE_NODES: usize = 3;
+
 const KEYS: usize = 100_000;
 
 /// Each local server's share of one core, unless the user gives another.
@@ -63,7 +69,7 @@ pub(crate) async fn scale(run: &mut Run<'_>) -> Result<(), Fault> {
         run,
         limited
             .as_ref()
-            .map_or(&unlimited, |limited| &limited.servers),
+            .map_or(&unlimited[..], |limited| &limited.servers[..LOCAL_NODES]),
     )?;
     let scale = match &limited {
         Ok(servers) => measure(run, &nodes, servers).await?,
@@ -93,7 +99,8 @@ fn start_in_cgroups(run: &Run<'_>) -> Result<Arc<LimitedServers>, Fault> {
         return Err("--no-cgroups was given".into());
     }
     let cpu_share = run.server_cpu.unwrap_or(DEFAULT_CPU_SHARE);
-    Ok(Arc::new(LimitedServers::start(LOCAL_NODES, cpu_share)?))
+    let servers = LimitedServers::start(LOCAL_NODES + REFERENCE_NODES, cpu_share)?;
+    Ok(Arc::new(servers))
 }
 
 async fn measure(
@@ -101,6 +108,7 @@ async fn measure(
     nodes: &Nodes,
     servers: &Arc<LimitedServers>,
 ) -> Result<Scale, Fault> {
+    let reference = reference(run, servers).await?;
     let (mut entries, mut clusters) = (Vec::new(), Vec::new());
     for replicas in nodes.modes(run) {
         for size in nodes.sizes(replicas) {
@@ -119,10 +127,13 @@ async fn measure(
             let cluster = Arc::new(Limited {
                 contender: Arc::new(Checked::new(Fleet::new(routers), Arc::clone(&nodes.keys))),
                 servers: Arc::clone(servers),
+                nodes: size * parts.len(),
+                reference: Arc::clone(&reference),
                 usage: Mutex::default(),
             });
             let about = MeasurementId::new(SCALE, name, size * parts.len(), replicas);
             let mut entry = nodes.entry(run, about, cluster.clone())?;
+            entry.bystanders.clone_from(&reference.probes);
             if size == 1 {
                 entry.load.tasks = IN_FLIGHT_PER_LONE_SERVER * parts.len();
             }
@@ -131,6 +142,9 @@ async fn measure(
         }
     }
     run.compete(plan(run), &mut entries).await?;
+
+    run.report.faults.add(&reference.contender.faults());
+    let one_node = median(&entries[0].throughput()) / LOCAL_NODES as f64;
 
     run.progress.set_message("scale: without the CPU limit");
     let mut points = Vec::new();
@@ -144,14 +158,14 @@ async fn measure(
         run.report.faults.add(&cluster.faults().since(&before));
         let gain = unlimited.pairs_per_second() / median(&entry.throughput());
         let usage = cluster.usage.lock();
-        let typical = |figure: fn(&Usage) -> f64| median(&Vec::from_iter(usage.iter().map(figure)));
-        let bottleneck = Bottleneck::new(
-            typical(|turn| turn.throttled_share),
-            typical(|turn| turn.quota_used),
-            gain,
-        );
-        let copies = (entry.about.nodes / size) as f64;
-        let rounds = entry.series(|round| round.pairs_per_s / copies);
+        let bottleneck = bottleneck(&usage, gain);
+        // Every rate is stated for the machine's speed in the turns of the one-node clusters.
+        let rates = entry.throughput().into_iter().zip(usage.iter());
+        let speedups = rates.map(|(rate, turn)| match size {
+            1 => 1.0,
+            _ => rate / turn.reference_rate,
+        });
+        let rounds = speedups.map(|speedup| speedup * one_node).collect();
         points.push(Point {
             bottleneck: Some(bottleneck),
             ..point(entry, size, share, rounds)
@@ -162,6 +176,28 @@ async fn measure(
         server_cpu: servers.cpu_share,
         points,
     })
+}
+
+fn bottleneck(usage: &[Usage], unlimited_gain: f64) -> Bottleneck {
+    let typical = |figure: fn(&Usage) -> f64| median(&Vec::from_iter(usage.iter().map(figure)));
+    Bottleneck::new(
+        typical(|turn| turn.throttled_share),
+        typical(|turn| turn.quota_used),
+        unlimited_gain,
+    )
+}
+
+async fn reference(run: &Run<'_>, limited: &LimitedServers) -> Result<Arc<Reference>, Fault> {
+    let nodes = Nodes::new(run, &limited.servers[LOCAL_NODES..])?;
+    let mut routers = Vec::new();
+    for part in nodes.deployment.split() {
+        routers.push(nodes.connect(run, &part, 1).await?);
+    }
+    Ok(Arc::new(Reference {
+        contender: Box::new(Checked::new(Fleet::new(routers), nodes.keys)),
+        probes: nodes.probes,
+        tasks: IN_FLIGHT_PER_LONE_SERVER * REFERENCE_NODES,
+    }))
 }
 
 async fn derive(run: &mut Run<'_>, nodes: &Nodes) -> Result<Scale, Fault> {

@@ -1,5 +1,6 @@
 //! Limits the servers' CPU during a contender's turns, and records how much of it they used.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use crate::Fault;
 use crate::cgroup::{Cgroups, MIN_QUOTA};
 use crate::checker::Faults;
 use crate::load::{Boxed, Contender, Load, Turn};
+use crate::probe::Probe;
 use crate::resources::now;
 use crate::servers::Server;
 
@@ -36,12 +38,12 @@ impl LimitedServers {
             servers,
             cpu_share,
         };
-        limited.read()?;
+        limited.read(count)?;
         Ok(limited)
     }
 
-    /// Asks the kernel, because a throttled server would answer INFO late.
-    fn read(&self) -> Result<Reading, Fault> {
+    /// Reads the first `count` servers. Asks the kernel, because a throttled server would answer INFO late.
+    fn read(&self, count: usize) -> Result<Reading, Fault> {
         let cpu_time = |server: &Server| -> Result<u64, Fault> {
             let file = format!("/proc/{}/schedstat", server.process_id()?);
             let text =
@@ -50,7 +52,7 @@ impl LimitedServers {
         };
         Ok((
             now(),
-            self.servers
+            self.servers[..count]
                 .iter()
                 .map(cpu_time)
                 .collect::<Result<_, _>>()?,
@@ -65,6 +67,15 @@ pub(super) struct Usage {
     pub(super) throttled_share: f64,
     /// Its CPU time as a share of its quota.
     pub(super) quota_used: f64,
+    /// The pairs per second of one node of the [`Reference`] in the same time.
+    pub(super) reference_rate: f64,
+}
+
+/// One-node clusters on the last of the servers, which show what one node can do during a turn.
+pub(super) struct Reference {
+    pub(super) contender: Box<dyn Contender>,
+    pub(super) probes: Vec<Arc<Probe>>,
+    pub(super) tasks: usize,
 }
 
 /// A contender whose servers are limited during its turns. Connecting and reading statistics happen
@@ -72,6 +83,9 @@ pub(super) struct Usage {
 pub(super) struct Limited {
     pub(super) contender: Arc<dyn Contender>,
     pub(super) servers: Arc<LimitedServers>,
+    /// How many of the servers the contender uses.
+    pub(super) nodes: usize,
+    pub(super) reference: Arc<Reference>,
     pub(super) usage: Mutex<Vec<Usage>>,
 }
 
@@ -84,19 +98,32 @@ impl Limited {
         cgroups.limit(MIN_QUOTA, MIN_QUOTA.div_f64(*cpu_share))?;
         let before = cgroups.throttling()?;
         let mut readings = Vec::new();
-        let mut running = self.contender.turn(load);
-        let mut turn = loop {
+        let reference_load = Load {
+            tasks: self.reference.tasks,
+            ..*load
+        };
+        let mut running = pin!(async {
+            let reference = self.reference.contender.turn(&reference_load);
+            tokio::try_join!(self.contender.turn(load), reference)
+        });
+        let (mut turn, reference) = loop {
             match tokio::time::timeout(load.span / READINGS, &mut running).await {
-                Ok(turn) => break turn?,
-                Err(_) => readings.push(self.servers.read()?),
+                Ok(turns) => break turns?,
+                Err(_) => readings.push(self.servers.read(self.nodes)?),
             }
         };
+        turn.failures += reference.failures;
+        turn.first_failure = turn.first_failure.or(reference.first_failure.clone());
+        // The process has worked for both.
+        let own_share = turn.pairs() as f64 / (turn.pairs() + reference.pairs()).max(1) as f64;
+        turn.cpu_time = turn.cpu_time.map(|time| time.mul_f64(own_share));
         let counters = cgroups.throttling()?.into_iter().zip(before);
         cgroups.lift_limit()?;
         let shares = counters.map(|(after, before)| after.share_since(before));
         self.usage.lock().push(Usage {
-            throttled_share: shares.fold(0.0, f64::max),
+            throttled_share: shares.take(self.nodes).fold(0.0, f64::max),
             quota_used: align(&mut turn, readings) / cpu_share,
+            reference_rate: reference.pairs_per_second() / self.reference.probes.len() as f64,
         });
         Ok(turn)
     }
