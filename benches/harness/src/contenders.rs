@@ -6,6 +6,7 @@ pub(crate) mod fleet;
 pub(crate) mod foreign;
 pub(crate) mod in_process;
 pub(crate) mod one_thread;
+pub(crate) mod ping;
 pub mod retrying;
 pub mod routed;
 pub mod rslock;

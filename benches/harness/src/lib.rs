@@ -114,7 +114,9 @@ fn bench(
         .and_then(|()| tempfile::tempfile_in(&options.out))
         .map_err(unwritable)?;
     if effort == Effort::Full && options.only.is_empty() {
-        eprintln!("All scenes take about an hour. --quick compares the two modes in five minutes.");
+        eprintln!(
+            "All benchmarks take about an hour. --quick compares the two modes in five minutes."
+        );
     }
     let keys = options.keys.unwrap_or(effort.keys());
     let mut stage = Stage::new(config, options.delay, keys, options.hot_share)?;
@@ -216,7 +218,7 @@ async fn play(
     }
     if run.report.is_empty() {
         let reason = run.report.notes.get(general_notes).map_or(
-            "these scenes need more nodes, or other servers",
+            "these benchmarks need more nodes, or other servers",
             String::as_str,
         );
         return Err(format!("nothing was measured: {reason}").into());

@@ -39,7 +39,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", conflicts_with = "nodes", help_heading = SERVERS)]
     config: Option<PathBuf>,
 
-    /// Compare only sharded and quorum mode, in about five minutes. All scenes take about an hour.
+    /// Compare only sharded and quorum mode, in about five minutes. All benchmarks take about an hour.
     #[arg(long)]
     pub(crate) quick: bool,
 
@@ -64,7 +64,7 @@ pub(crate) struct Options {
     #[arg(long)]
     foreign: bool,
 
-    /// Run only these scenes.
+    /// Run only these benchmarks.
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(crate) only: Vec<Scene>,
 
@@ -92,7 +92,7 @@ pub(crate) struct Options {
     #[arg(long, default_value = "1ms", value_parser = duration)]
     pub(crate) hot_hold: Duration,
 
-    /// ringlock's max_ttl in the scenes restarts and limits: at least the 10 s TTL of the
+    /// ringlock's max_ttl in the benchmarks restarts and limits: at least the 10 s TTL of the
     /// locks. The default is the library's.
     #[arg(long, value_parser = at_least_the_ttl)]
     pub(crate) max_ttl: Option<Duration>,
@@ -101,15 +101,15 @@ pub(crate) struct Options {
     #[arg(long, default_value = "0s", value_parser = duration)]
     pub(crate) delay: Duration,
 
-    /// Each server's share of one core in the scale scene, from 0.01 to 1. [default: 0.03, or 1 if derived]
+    /// Each server's share of one core in the scale benchmark, from 0.01 to 1. [default: 0.03, or 1 if derived]
     #[arg(long, value_name = "SHARE", value_parser = cpu_share)]
     pub(crate) server_cpu: Option<f64>,
 
-    /// Create no cgroups: the scale scene derives capacity from server CPU time instead.
+    /// Create no cgroups: the scale benchmark derives capacity from server CPU time instead.
     #[arg(long)]
     pub(crate) no_cgroups: bool,
 
-    /// Rounds per scene. [default: 5]
+    /// Rounds per benchmark. [default: 5]
     #[arg(long, value_parser = at_least_one)]
     rounds: Option<usize>,
 
@@ -267,7 +267,7 @@ impl Options {
                 .all(|scene| !matches!(scene.name, "overview" | "rate"))
         {
             return Err(
-                "--replicas, --routers and --zipf need the scene overview: add it to --only".into(),
+                "--replicas, --routers and --zipf apply only to overview and rate: add one of them to --only".into(),
             );
         }
         if self.turn == Some(Duration::ZERO) {

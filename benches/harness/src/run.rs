@@ -133,7 +133,7 @@ impl Run<'_> {
     pub(crate) fn note_local_servers(&mut self, scene: &str) {
         if self.stage.has_user_servers() {
             self.note(format!(
-                "{scene}: this scene kills servers, so it runs on local ones instead of yours"
+                "{scene}: this benchmark kills servers, so it runs on local ones instead of yours"
             ));
         }
     }

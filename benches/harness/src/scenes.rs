@@ -7,6 +7,7 @@ mod fleet;
 mod foreign;
 mod hot;
 mod limits;
+mod lone;
 mod loss;
 mod matrix;
 mod overview;
@@ -44,7 +45,7 @@ pub(crate) struct Scene {
 pub(crate) type SceneFuture<'r> = Pin<Box<dyn Future<Output = Result<(), Fault>> + 'r>>;
 
 /// All scenes, in execution order.
-const SCENES: [Scene; 25] = [
+const SCENES: [Scene; 26] = [
     Scene {
         name: "overview",
         help: "Your workload in sharded and quorum mode, beside rslock",
@@ -68,6 +69,12 @@ const SCENES: [Scene; 25] = [
         help: "Many keys on one node, compared with its ceiling and with peers",
         is_default: true,
         play: |run| Box::pin(throughput::one_node(run)),
+    },
+    Scene {
+        name: "lone",
+        help: "One caller at a round trip of 0.5 ms, with and without ringlock's threads, beside rslock",
+        is_default: true,
+        play: |run| Box::pin(lone::lone(run)),
     },
     Scene {
         name: "scope",

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringlock::{Config, Error, Guard, Init, OnMismatch, Released, Router};
+use ringlock::{Config, Error, Guard, Init, OnMismatch, Released, Router, RouterBuilder};
 
 use crate::Fault;
 use crate::deployment::Deployment;
@@ -54,6 +54,22 @@ impl Routed {
         keys: &Arc<KeySpace>,
         change: impl FnOnce(&mut Config),
     ) -> Result<Self, Fault> {
+        let mut config = Self::config(deployment, namespace);
+        change(&mut config);
+        Self::start(config, keys, |builder| builder).await
+    }
+
+    /// Connects with options that only the builder has.
+    pub(crate) async fn built(
+        deployment: &Deployment,
+        namespace: &str,
+        keys: &Arc<KeySpace>,
+        change: fn(RouterBuilder) -> RouterBuilder,
+    ) -> Result<Self, Fault> {
+        Self::start(Self::config(deployment, namespace), keys, change).await
+    }
+
+    fn config(deployment: &Deployment, namespace: &str) -> Config {
         let mut config = deployment.config.clone();
         config.router.init = Init::Now;
         config.router.replicas = 1;
@@ -61,7 +77,14 @@ impl Routed {
         config.router.key_prefix = format!("{namespace}:");
         // Never join another scene's cluster by accident.
         config.router.on_mismatch = OnMismatch::Refuse;
-        change(&mut config);
+        config
+    }
+
+    async fn start(
+        mut config: Config,
+        keys: &Arc<KeySpace>,
+        change: fn(RouterBuilder) -> RouterBuilder,
+    ) -> Result<Self, Fault> {
         if config.check().is_err() {
             // The user's zones and hosts may allow only the configured number of replicas.
             for node in &mut config.nodes {
@@ -71,7 +94,7 @@ impl Routed {
         }
         Ok(Self {
             node_names: config.nodes.iter().map(|node| node.name.clone()).collect(),
-            router: Router::connect(config).await?,
+            router: change(config.into()).connect().await?,
             keys: Arc::clone(keys),
         })
     }

@@ -20,6 +20,8 @@ pub(crate) struct Comparison {
     pub(crate) is_too_wide: bool,
     /// Which figures are better: `higher` or `lower`.
     pub(crate) better: &'static str,
+    /// For a ratio of two contenders, the names of its numerator and its denominator.
+    pub(crate) sides: Option<[String; 2]>,
     pub(crate) rounds: Vec<f64>,
     pub(crate) note: String,
 }
@@ -52,6 +54,7 @@ impl Comparison {
             interval,
             is_too_wide: interval.is_some_and(|ends| is_far(ends.low) || is_far(ends.high)),
             better: "higher",
+            sides: None,
             rounds: known,
             note: note.into(),
         }
@@ -61,6 +64,29 @@ impl Comparison {
     pub(crate) fn with_figure(mut self, figure: f64) -> Self {
         self.figure = self.figure.and(Some(figure));
         self
+    }
+
+    /// Marks the figure as the ratio of `own` to `other`.
+    pub(crate) fn between(mut self, own: impl Into<String>, other: impl Into<String>) -> Self {
+        self.sides = Some([own.into(), other.into()]);
+        self
+    }
+
+    /// Says who is ahead, or else how to read the figure.
+    pub(crate) fn reading(&self) -> String {
+        let (Some([own, other]), Some(figure)) = (&self.sides, self.figure) else {
+            return format!("{} is better", self.better);
+        };
+        let (low, high) = self
+            .interval
+            .map_or((figure, figure), |it| (it.low, it.high));
+        if (low.min(figure)..=high.max(figure)).contains(&1.0) {
+            "no clear lead".into()
+        } else if (figure > 1.0) == (self.better == "higher") {
+            format!("{own} is ahead")
+        } else {
+            format!("{other} is ahead")
+        }
     }
 
     pub(crate) fn figure_text(&self) -> String {
@@ -94,6 +120,18 @@ mod tests {
         assert_eq!(comparison.interval_text(), "wide: 0.50 – 300");
         let narrow = Comparison::higher_is_better("", vec![0.85, 1.0, 1.15], "");
         assert_eq!(narrow.interval_text(), "0.85 – 1.15");
+    }
+
+    #[test]
+    fn a_ratio_of_two_contenders_says_who_is_ahead() {
+        let readings = |rounds: &[f64]| {
+            [Comparison::higher_is_better, Comparison::lower_is_better]
+                .map(|new| new("", rounds.to_vec(), "").between("a", "b").reading())
+        };
+        assert_eq!(readings(&[1.4, 1.47, 1.5]), ["a is ahead", "b is ahead"]);
+        assert_eq!(readings(&[0.5]), ["b is ahead", "a is ahead"]);
+        assert_eq!(readings(&[0.9, 1.1, 1.2]), ["no clear lead"; 2]);
+        assert_eq!(readings(&[]), ["higher is better", "lower is better"]);
     }
 
     #[test]

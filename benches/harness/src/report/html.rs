@@ -71,9 +71,9 @@ fn machine(report: &Report, page: &mut String) -> std::fmt::Result {
         page,
         "<p class=\"small\">{} · ringlock {} · {} cores, {} · {} · {}<br><code>{}</code><br>\
          A standard turn lasts {} ms after {} ms of warm-up. Contenders alternate for up to {} rounds, and \
-         each ratio is the median of the per-round ratios. Intervals are 95% confidence intervals \
-         for the median; with fewer than six rounds they show the full range instead. A pair is one \
-         acquire and its release. Commands, bytes and CPU times are per pair. Commands include \
+         each ratio compares them round by round, or by their medians. Intervals are 95% confidence intervals \
+         for the median; with fewer than six rounds they show the full range instead. Commands, bytes \
+         and CPU times are for one lock, with its release. Commands include \
          those in scripts, and client CPU time includes the benchmark itself. Latency percentiles \
          cover the acquire only.</p>",
         escaped(&machine.date),

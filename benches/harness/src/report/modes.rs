@@ -61,7 +61,7 @@ pub(super) fn compared(report: &Report) -> Option<Modes> {
     );
     let table = Table {
         title: format!("Sharded mode and a quorum of {replicas}, on the same {nodes} nodes"),
-        header: "tasks, sharded pairs/s, quorum pairs/s, ratio (above 1: sharded is faster), interval, sharded p50, quorum p50, sharded p99, quorum p99",
+        header: "tasks, sharded locks/s, quorum locks/s, ratio (above 1: sharded is faster), interval, sharded p50, quorum p50, sharded p99, quorum p99",
         left: 0,
         rows: pairs.iter().map(|(one, other)| row(one, other)).collect(),
     };

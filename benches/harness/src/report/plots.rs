@@ -51,7 +51,7 @@ pub(super) fn throughput(report: &Report, scenes: &[&str]) -> Result<Option<Plot
     let axes = Axes {
         x: "concurrent tasks",
         x_label: short,
-        y: "pairs per second",
+        y: "locks per second",
         is_y_log: true,
     };
     draw(lines, &axes, None)

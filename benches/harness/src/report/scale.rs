@@ -181,7 +181,9 @@ impl Scale {
             .collect();
         let first = *defects.first()?;
         let advice = match self.method {
-            Method::Measured if first == ABOVE_BOUND => "Repeat the scene with more --rounds.",
+            Method::Measured if first == ABOVE_BOUND => {
+                "Repeat the run on an idle machine, or with more --rounds."
+            }
             Method::Measured => "Use a release build on an idle machine, or lower --server-cpu.",
             Method::Derived => "Calls failed, or the servers report no CPU time.",
         };
@@ -214,7 +216,7 @@ impl Scale {
         };
         Table {
             title: self.title().into(),
-            header: "mode, nodes, pairs/s, against one node (higher is better), interval, bound, quota used, without the limit, check",
+            header: "mode, nodes, locks/s, against one node (higher is better), interval, bound, quota used, without the limit, check",
             left: 1,
             rows: self.points.iter().map(row).collect(),
         }

@@ -128,7 +128,7 @@ fn measurements(report: &Report, scene: &str) -> Table {
     };
     Table {
         title: capitalized(scene),
-        header: "contender, tasks, nodes, load, pairs/s, p50, p99, p99.9, commands, bytes, client CPU, server CPU, failed",
+        header: "contender, tasks, nodes, load, locks/s, p50, p99, p99.9, commands, bytes, client CPU, server CPU, failed",
         left: 1,
         rows: of_scene.map(row).collect(),
     }
@@ -201,7 +201,7 @@ fn restarts(report: &Report) -> Table {
     };
     Table {
         title: "Local servers restart without their data while locks are held".into(),
-        header: "contender, lock, nodes, restarted, pairs, overlaps, control overlaps, tokens out of order, longest gap, failed",
+        header: "contender, lock, nodes, restarted, locks, overlaps, control overlaps, tokens out of order, longest gap, failed",
         left: 2,
         rows: report.restarts.iter().map(row).collect(),
     }
@@ -218,7 +218,7 @@ fn controls(report: &Report) -> Table {
     };
     Table {
         title: "Control runs: exclusion is broken on purpose, and each must find overlaps".into(),
-        header: "scene, contender, pairs, overlaps",
+        header: "benchmark, contender, locks, overlaps",
         left: 2,
         rows: report.controls.iter().map(row).collect(),
     }
@@ -232,13 +232,13 @@ pub(super) fn comparisons(report: &Report) -> Option<Table> {
             it.what.clone(),
             it.figure_text(),
             it.interval_text(),
-            it.better.to_owned(),
+            it.reading(),
         ])
     };
     let rows: Vec<Row> = report.comparisons.iter().map(row).collect();
     (!rows.is_empty()).then(|| Table {
         title: "Comparisons".into(),
-        header: "measure, result, interval, better",
+        header: "measure, result, interval, meaning",
         left: 1,
         rows,
     })

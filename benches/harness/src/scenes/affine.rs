@@ -189,7 +189,7 @@ async fn compare(run: &mut Run<'_>, pattern: Pattern) -> Result<(), Fault> {
             "{what}; {routers} routers of one process, {tasks} tasks, retained leases against none"
         ),
         ratios(&kept.throughput(), &plain.throughput()),
-        format!("{:.0} pairs/s retained", median(&kept.throughput())),
+        format!("{:.0} locks/s retained", median(&kept.throughput())),
     ));
     Ok(())
 }

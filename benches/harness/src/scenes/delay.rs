@@ -2,17 +2,14 @@
 //! node.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use std::time::Duration;
 
 use crate::Fault;
-use crate::checker::Faults;
+use crate::contenders::ping::Ping;
 use crate::contenders::routed::Routed;
 use crate::deployment::Deployment;
 use crate::keys::KeySpace;
-use crate::load::{Boxed, Checked, Contender, Load, Sample, Turn};
+use crate::load::{Checked, Contender};
 use crate::peers::{Kind, Site};
 use crate::proxy::{self, Proxy};
 use crate::report::comparison::Comparison;
@@ -76,38 +73,4 @@ pub(crate) async fn delay(run: &mut Run<'_>) -> Result<(), Fault> {
         note,
     ));
     Ok(())
-}
-
-/// PING on a plain socket: the round trip that is the unit of this scene.
-struct Ping {
-    address: std::net::SocketAddr,
-}
-
-impl Contender for Ping {
-    fn turn<'a>(&'a self, load: &'a Load) -> Boxed<'a, Result<Turn, Fault>> {
-        Box::pin(async move {
-            let mut stream = TcpStream::connect(self.address).await?;
-            stream.set_nodelay(true)?;
-            let mut turn = Turn::new(load);
-            let begin = Instant::now();
-            while begin.elapsed() < load.warm_up + load.span {
-                let asked = Instant::now();
-                stream.write_all(b"*1\r\n$4\r\nPING\r\n").await?;
-                let mut reply = [0; 7];
-                stream.read_exact(&mut reply).await?;
-                if &reply != b"+PONG\r\n" {
-                    return Err("not the reply of a PING".into());
-                }
-                turn.samples.push(Sample {
-                    done: begin.elapsed(),
-                    acquire: asked.elapsed(),
-                });
-            }
-            Ok(turn)
-        })
-    }
-
-    fn faults(&self) -> Faults {
-        Faults::default()
-    }
 }

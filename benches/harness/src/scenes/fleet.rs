@@ -161,10 +161,13 @@ fn compare(run: &mut Run<'_>, load: &str, own: &Entry, other: &Entry) {
     }
     for (what, unit, figure) in figures {
         let (own, other) = (own.series(figure), other.series(figure));
-        run.compare(Comparison::lower_is_better(
-            format!("{ROUTERS} routers, {load}: {what} per lock, against {name}"),
-            ratios(&own, &other),
-            format!("{:.1} against {:.1} {unit}", median(&own), median(&other)),
-        ));
+        run.compare(
+            Comparison::lower_is_better(
+                format!("{ROUTERS} routers, {load}: {what} per lock, against {name}"),
+                ratios(&own, &other),
+                format!("{:.1} against {:.1} {unit}", median(&own), median(&other)),
+            )
+            .between("ringlock", name),
+        );
     }
 }

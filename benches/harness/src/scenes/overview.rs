@@ -147,7 +147,8 @@ fn compare_costs(run: &mut Run<'_>, entries: &[Entry], rate: f64) {
                 format!("{what} at {rate}/s, {mode} against rslock"),
                 ratios(&own.series(of), &peer.series(of)),
             );
-            run.compare(Comparison::lower_is_better(what, rounds, "").with_figure(figure));
+            let comparison = Comparison::lower_is_better(what, rounds, "").with_figure(figure);
+            run.compare(comparison.between("ringlock", RSLOCK.name));
         };
         compare(
             "median wait",
@@ -272,8 +273,10 @@ fn compare(run: &mut Run<'_>, entries: &[Entry], quorum: Option<usize>, suffix: 
             .find(|entry| entry.about.contender == name && entry.about.nodes == nodes)
     };
     let own = |nodes, replicas| find(&mode_name(replicas), nodes);
+    let libraries = ["ringlock", RSLOCK.name];
     let mut pairs = vec![(
         "one node against rslock".to_owned(),
+        libraries,
         own(1, 1),
         find(RSLOCK.name, 1),
     )];
@@ -281,11 +284,13 @@ fn compare(run: &mut Run<'_>, entries: &[Entry], quorum: Option<usize>, suffix: 
         let quorum = own(nodes, replicas);
         pairs.push((
             format!("quorum of {replicas} against rslock"),
+            libraries,
             quorum,
             find(RSLOCK.name, replicas),
         ));
         pairs.push((
             format!("sharded against a quorum of {replicas}"),
+            ["sharded", "the quorum"],
             own(nodes, 1),
             quorum,
         ));
@@ -294,16 +299,18 @@ fn compare(run: &mut Run<'_>, entries: &[Entry], quorum: Option<usize>, suffix: 
     if nodes > 1 && run.stage.has_user_servers() {
         pairs.push((
             format!("sharded on {nodes} nodes against one node"),
+            ["the cluster", "one node"],
             own(nodes, 1),
             own(1, 1),
         ));
     }
-    for (what, own, other) in pairs {
+    for (what, [name, other_name], own, other) in pairs {
         if let Some((own, other)) = own.zip(other) {
             let rounds = ratios(&own.throughput(), &other.throughput());
             run.compare(
                 Comparison::higher_is_better(format!("throughput, {what}{suffix}"), rounds, "")
-                    .with_figure(median(&own.throughput()) / median(&other.throughput())),
+                    .with_figure(median(&own.throughput()) / median(&other.throughput()))
+                    .between(name, other_name),
             );
         }
     }

@@ -57,7 +57,7 @@ pub(crate) async fn processes(run: &mut Run<'_>) -> Result<(), Fault> {
         ),
         ratios(&changes(&owns), &changes(&lists)),
         "python-redis-lock's protocol, ported to the redis crate",
-    ));
+    ).between("ringlock", "BLPOP"));
     fairness(run, &owns, &lists);
     polls(run, &parent, &mut own).await?;
     control(run).await?;
@@ -129,15 +129,18 @@ fn fairness(run: &mut Run<'_>, owns: &[WaiterStats], lists: &[WaiterStats]) {
         turns.iter().map(figure).collect()
     };
     let [own_p99, list_p99] = [owns, lists].map(|turns| of(turns, |turn| turn.p99_ms));
-    run.compare(Comparison::lower_is_better(
-        format!("{what}: p99 wait, against a BLPOP port"),
-        ratios(&own_p99, &list_p99),
-        format!(
-            "{:.1} against {:.1} ms",
-            median(&own_p99),
-            median(&list_p99)
-        ),
-    ));
+    run.compare(
+        Comparison::lower_is_better(
+            format!("{what}: p99 wait, against a BLPOP port"),
+            ratios(&own_p99, &list_p99),
+            format!(
+                "{:.1} against {:.1} ms",
+                median(&own_p99),
+                median(&list_p99)
+            ),
+        )
+        .between("ringlock", "BLPOP"),
+    );
     type Make = fn(String, Vec<f64>, String) -> Comparison;
     let mut compare = |make: Make, text: String, figure: fn(&WaiterStats) -> f64, note: String| {
         let its = median(&of(lists, figure));

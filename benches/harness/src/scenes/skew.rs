@@ -101,11 +101,14 @@ async fn compare(
     let what = format!("Zipf {EXPONENT}, {}, {}", count_of(nodes), tasks_of(tasks));
     let throughput = Entry::throughput;
     if let Some(other) = best(others.iter()) {
-        run.compare(Comparison::higher_is_better(
-            format!("{what}: goodput against the best of the others"),
-            ratios(&throughput(own), &throughput(other)),
-            format_medians(others, |entry| ratios(&throughput(own), &throughput(entry))),
-        ));
+        run.compare(
+            Comparison::higher_is_better(
+                format!("{what}: goodput against the best of the others"),
+                ratios(&throughput(own), &throughput(other)),
+                format_medians(others, |entry| ratios(&throughput(own), &throughput(entry))),
+            )
+            .between("ringlock", &other.about.contender),
+        );
     }
     if let Some(ceiling) = ceiling.first() {
         let share = |entry: &Entry| ratios(&throughput(entry), &throughput(ceiling));

@@ -55,14 +55,17 @@ pub(crate) async fn one_node(run: &mut Run<'_>) -> Result<(), Fault> {
         }
     }
     for (own, bare) in own.iter().zip(bare) {
-        run.compare(Comparison::higher_is_better(
-            format!(
-                "one node, {}, against the bare redis crate",
-                tasks_of(own.load.tasks)
-            ),
-            ratios(&own.throughput(), &bare.throughput()),
-            "SET NX PX + EVALSHA on one multiplexed connection",
-        ));
+        run.compare(
+            Comparison::higher_is_better(
+                format!(
+                    "one node, {}, against the bare redis crate",
+                    tasks_of(own.load.tasks)
+                ),
+                ratios(&own.throughput(), &bare.throughput()),
+                "SET NX PX + EVALSHA on one multiplexed connection",
+            )
+            .between("ringlock", "the bare crate"),
+        );
     }
     for peer in run.peers {
         best_against_best(run, "one node", own, peers, peer.name);
@@ -81,14 +84,17 @@ pub(crate) async fn five_nodes(run: &mut Run<'_>) -> Result<(), Fault> {
     let bare = bare_entry(run, FIVE_SHARDED, nodes, tasks).await?;
     let mut entries = [own, bare];
     run.compete(run.plan, &mut entries).await?;
-    run.compare(Comparison::higher_is_better(
-        format!(
-            "{nodes} nodes sharded, {}, against the bare redis crate with the same owners",
-            tasks_of(tasks)
-        ),
-        ratios(&entries[0].throughput(), &entries[1].throughput()),
-        "",
-    ));
+    run.compare(
+        Comparison::higher_is_better(
+            format!(
+                "{nodes} nodes sharded, {}, against the bare redis crate with the same owners",
+                tasks_of(tasks)
+            ),
+            ratios(&entries[0].throughput(), &entries[1].throughput()),
+            "",
+        )
+        .between("ringlock", "the bare crate"),
+    );
     Ok(())
 }
 
@@ -123,11 +129,14 @@ pub(crate) fn best_against_best(
     let (Some(own), Some(best)) = (best(own.iter()), best(its)) else {
         return;
     };
-    run.compare(Comparison::higher_is_better(
-        format!("{what}, against {name}, the best of each"),
-        ratios(&own.throughput(), &best.throughput()),
-        format!("{} tasks against {}", own.load.tasks, best.load.tasks),
-    ));
+    run.compare(
+        Comparison::higher_is_better(
+            format!("{what}, against {name}, the best of each"),
+            ratios(&own.throughput(), &best.throughput()),
+            format!("{} tasks against {}", own.load.tasks, best.load.tasks),
+        )
+        .between("ringlock", name),
+    );
 }
 
 pub(crate) async fn bare_entry(
