@@ -16,7 +16,7 @@ use crate::node::{Node, ReplyTimeout, ReplyTo, Sink};
 use crate::proto::confirmation::{Confirmations, Probe};
 use crate::proto::lease::{EPOCH_RENEWAL_THRESHOLD, Key, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
-use crate::proto::membership::failover::{Move, may_fail_over, patience};
+use crate::proto::membership::failover::{Move, may_fail_over};
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
@@ -418,9 +418,7 @@ impl ViewNodes {
         let name = &*self.handle(node).name;
         let moves = self.moves.lock();
         let own = moves.iter().flatten().find(|it| it.name == name);
-        // K7: a failover that is put off may well be rolled back again.
-        let is_near = |it: &&Move| it.starts_at <= clock::now() + patience(&self.view);
-        let Some(own) = own.filter(|it| is_near(it) && !self.view.out().contains(name)) else {
+        let Some(own) = own.filter(|it| it.is_near_failover(&self.view, clock::now())) else {
             return error;
         };
         let seconds = own.ends_at.saturating_since(clock::now()).as_secs() + 1;

@@ -109,12 +109,13 @@ fn run(
     })
 }
 
-/// Like [`run`], but each router is replaced by a new process after `life` seconds.
-fn run_with_lives(
+/// Like [`run`], but each router is replaced by a new process after `life` seconds. A router skips the
+/// seconds for which `poll` returns `None`.
+fn run_with_lives<P: Into<Option<MemberPoll>>>(
     mutant: Option<Mutant>,
     plan: Plan,
     life: u8,
-    poll: impl Fn(u8, usize, usize) -> MemberPoll,
+    poll: impl Fn(u8, usize, usize) -> P,
 ) -> Vec<Arc<View>> {
     let nonces = plan.nonces(&plan, |node| name(node).into());
     let view = Arc::new(View::stable(1, plan.topology().with_failover(true), &nonces).unwrap());
@@ -128,10 +129,10 @@ fn run_with_lives(
             if second % life == 0 {
                 *process = Process::new(&nodes.view);
             }
-            let polls: Vec<_> = plan
-                .homes()
-                .map(|node| poll(second, router, node))
-                .collect();
+            let polls = plan.homes().map(|node| poll(second, router, node).into());
+            let Some(polls) = polls.collect::<Option<Vec<_>>>() else {
+                continue;
+            };
             let out = process.poll(mutant, second, &mut nodes, &polls);
             process
                 .transition
@@ -188,6 +189,27 @@ fn bad_links_eject_nothing(mutant: Option<Mutant>, plan: Plan) -> bool {
     })
 }
 
+/// The other routers poll only every few seconds, so the link can heal before they have seen its alarm.
+fn a_flapping_link_uses_few_epochs(mutant: Option<Mutant>, plan: Plan) -> bool {
+    let is_bounded = |(outage, interval): (u8, u8)| {
+        let views = run_with_lives(mutant, plan, SECONDS, |second, router, node| {
+            if router > 0 && second % interval > 0 {
+                None
+            } else if (router, node) == (0, 0) && second % 10 >= 10 - outage {
+                Some(MemberPoll::SILENT)
+            } else {
+                Some(answer(Contact::Serving, 0))
+            }
+        });
+        views.iter().all(|it| it.out().is_empty()) && epochs(&views) <= 4
+    };
+    // The others have vetoed the first alarm before the outage ends.
+    (4..9)
+        .flat_map(|outage| [(outage, 2), (outage, 3)])
+        .filter(|&(outage, interval)| outage > interval + 1)
+        .all(is_bounded)
+}
+
 /// The router that raises the alarm exits soon afterward.
 fn a_death_costs_one_change_each_way(mutant: Option<Mutant>, plan: Plan) -> bool {
     (1..5)
@@ -215,6 +237,15 @@ pub(crate) fn is_caught(mutant: Mutant, plan: Plan) {
 #[test]
 fn routers_with_a_bad_link_eject_nothing() {
     assert!(bad_links_eject_nothing(None, DETECTORS));
+}
+
+#[test]
+fn a_router_does_not_excuse_its_own_flapping_link() {
+    assert!(a_flapping_link_uses_few_epochs(None, DETECTORS));
+    assert!(!a_flapping_link_uses_few_epochs(
+        Some(Mutant::NoBackOff),
+        DETECTORS
+    ));
 }
 
 #[test]

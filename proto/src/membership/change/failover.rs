@@ -43,10 +43,8 @@ pub fn patience(view: &View) -> Duration {
 /// Returns the change that drops the failures of these members from the record, once an operator has
 /// repaired them.
 pub fn forget_failures<'a>(names: impl IntoIterator<Item = &'a String>) -> TimerUpdate {
-    let timers = Timers::default();
-    let prefixes = |name: &String| {
-        [Kind::Alarm, Kind::Return, Kind::Life].map(|it| Record::new(&timers, name).prefix(it))
-    };
+    let prefixes =
+        |name: &String| [Kind::Alarm, Kind::Return, Kind::Life].map(|it| it.prefix(name));
     TimerUpdate {
         start: Vec::new(),
         stop: names.into_iter().flat_map(prefixes).collect(),
@@ -71,6 +69,14 @@ pub struct Move {
     pub starts_at: Instant,
     /// When the keys have moved.
     pub ends_at: Instant,
+}
+
+impl Move {
+    /// Returns true if the member's keys are about to leave it. A failover that K7 has put off does not
+    /// count, because it may well be rolled back again.
+    pub fn is_near_failover(&self, view: &View, now: Instant) -> bool {
+        !view.out().contains(&self.name) && self.starts_at <= now + patience(view)
+    }
 }
 
 /// What one router knows about the members.
@@ -145,7 +151,7 @@ impl Detector {
         (self.timers, self.timers_read_at) = (timers, at);
     }
 
-    fn record(&self, name: &str) -> Record<'_> {
+    fn record<'a>(&'a self, name: &'a str) -> Record<'a> {
         Record::new(&self.timers, name)
     }
 
@@ -181,9 +187,7 @@ impl Detector {
             } else if let Some(life) = life.filter(|_| (is_out || is_moving) && !contact.fails()) {
                 record.start(&mut update, Kind::Rest, life);
             }
-            // K7: this router has missed the member too, so the alarm was true.
-            let has_missed = member.worked.is_some() && member.since >= self.placement_seen_at;
-            if is_moving && !is_out && has_missed && self.vetoes(name, member) {
+            if is_moving && !is_out && self.vetoes(name, member) && self.confirms(name, member) {
                 record.stop(&mut update, Kind::Alarm, (view.since() - 1).into());
             }
         }
@@ -243,6 +247,16 @@ impl Detector {
     /// K4: a member that keeps failing is better out, even while it serves.
     fn vetoes(&self, name: &str, member: &History) -> bool {
         member.poll.contact == Contact::Serving && member.outages <= 1 && !self.is_crashing(name)
+    }
+
+    /// K7: returns true if this router has missed the member too, so that the alarm was true. If another
+    /// router has rolled a change back during that outage, it was one of this router's link.
+    fn confirms(&self, name: &str, member: &History) -> bool {
+        let earlier = self.record(name).rollbacks(self.view.since() - 1);
+        let is_uncontested = |worked: &Range<Instant>| {
+            earlier.is_none_or(|(_, age)| self.timers_read_at - age < worked.end)
+        };
+        member.since >= self.placement_seen_at && member.worked.as_ref().is_some_and(is_uncontested)
     }
 
     fn is_crashing(&self, name: &str) -> bool {

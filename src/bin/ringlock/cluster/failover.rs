@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::failover::{Contact, Detector, MemberPoll, Move, patience};
+use ringlock::proto::membership::failover::{Contact, Detector, MemberPoll, Move};
 use ringlock::proto::membership::timers::Timers;
 use ringlock::proto::membership::topology::Node;
 use ringlock::proto::membership::view::View;
@@ -75,9 +75,7 @@ impl FailoverOutlook {
     fn is_disputed(&self, name: &str) -> bool {
         let own = self.moves.iter().find(|it| it.name == name);
         let own = own.zip(self.view.as_ref());
-        own.is_some_and(|(it, view)| {
-            !view.out().contains(name) && it.starts_at > NOW + patience(view)
-        })
+        own.is_some_and(|(it, view)| !view.out().contains(name) && !it.is_near_failover(view, NOW))
     }
 
     /// Returns the time until the keys of the member `name` have moved, if they will.

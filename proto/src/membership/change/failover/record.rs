@@ -22,34 +22,36 @@ pub(super) enum Kind {
     Rest,
 }
 
+impl Kind {
+    /// Returns how the names of this kind begin for the member `name`.
+    pub(super) fn prefix(self, name: &str) -> String {
+        let kind = match self {
+            Self::Alarm => "alarm",
+            Self::Return => "return",
+            Self::Life => "life",
+            Self::Rest => "rest",
+        };
+        format!("{:x}:{kind}:", xxh3_64(name.as_bytes()))
+    }
+}
+
 pub(super) struct Record<'a> {
     timers: &'a Timers,
-    member: u64,
+    member: &'a str,
 }
 
 impl<'a> Record<'a> {
-    pub(super) fn new(timers: &'a Timers, name: &str) -> Self {
-        let member = xxh3_64(name.as_bytes());
+    pub(super) fn new(timers: &'a Timers, member: &'a str) -> Self {
         Self { timers, member }
-    }
-
-    pub(super) fn prefix(&self, kind: Kind) -> String {
-        let kind = match kind {
-            Kind::Alarm => "alarm",
-            Kind::Return => "return",
-            Kind::Life => "life",
-            Kind::Rest => "rest",
-        };
-        format!("{:x}:{kind}:", self.member)
     }
 
     /// The period keeps one name from being a prefix of another.
     fn name(&self, kind: Kind, id: u64) -> String {
-        format!("{}{id}.", self.prefix(kind))
+        format!("{}{id}.", kind.prefix(self.member))
     }
 
     fn all(&self, kind: Kind) -> impl Iterator<Item = (&'a str, Duration)> + use<'a> {
-        self.timers.with_prefix(&self.prefix(kind))
+        self.timers.with_prefix(&kind.prefix(self.member))
     }
 
     pub(super) fn age(&self, kind: Kind, id: u64) -> Option<Duration> {
@@ -70,7 +72,7 @@ impl<'a> Record<'a> {
 
     pub(super) fn stop_all(&self, update: &mut TimerUpdate, kind: Kind) {
         if self.all(kind).next().is_some() {
-            update.stop.push(self.prefix(kind));
+            update.stop.push(kind.prefix(self.member));
         }
     }
 
