@@ -31,9 +31,7 @@ impl ApplicationContext {
     pub(crate) fn current() -> Self {
         CURRENT.try_with(Self::clone).unwrap_or_else(|_| Self {
             runtime: Handle::try_current().ok(),
-            subscriber: dispatcher::get_default(|it| {
-                (!it.is::<NoSubscriber>()).then(|| it.clone())
-            }),
+            subscriber: subscriber_of_thread(),
             signals: Arc::new(signals::Mask::current()),
             exit_work: ExitWork::new(Handle::try_current().ok().map(|it| it.id())),
         })
@@ -51,12 +49,18 @@ impl ApplicationContext {
         }
     }
 
-    /// Runs the application's code. The tasks that it spawns run on the application's runtime.
-    pub(super) fn call<T>(&self, callback: impl FnOnce() -> T) -> T {
-        let _entered = self.runtime.as_ref().map(Handle::enter);
-        match &self.subscriber {
-            Some(subscriber) => dispatcher::with_default(subscriber, callback),
-            None => callback(),
+    /// Returns a function that runs `job` with the current runtime and subscriber. Unlike
+    /// [`current`](Self::current), this allocates nothing on the application's threads.
+    pub(super) fn bind(job: impl FnOnce()) -> impl FnOnce() {
+        let (runtime, subscriber) = CURRENT
+            .try_with(|it| (it.runtime.clone(), it.subscriber.clone()))
+            .unwrap_or_else(|_| (Handle::try_current().ok(), subscriber_of_thread()));
+        move || {
+            let _entered = runtime.as_ref().map(Handle::enter);
+            match &subscriber {
+                Some(subscriber) => dispatcher::with_default(subscriber, job),
+                None => job(),
+            }
         }
     }
 
@@ -65,6 +69,10 @@ impl ApplicationContext {
     pub(crate) fn with_signals<T>(&self, code: impl FnOnce() -> T) -> T {
         self.signals.apply_during(code)
     }
+}
+
+fn subscriber_of_thread() -> Option<Dispatch> {
+    dispatcher::get_default(|it| (!it.is::<NoSubscriber>()).then(|| it.clone()))
 }
 
 /// The only thread of the application's runtime. Tests often give it a subscriber or a metrics recorder

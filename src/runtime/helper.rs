@@ -90,7 +90,8 @@ impl Helper {
 
     /// Queues `job`, which will run in the application's context.
     pub(crate) fn post(self: Arc<Self>, job: impl FnOnce() + Send + 'static) {
-        let (application, helper) = (ApplicationContext::current(), Arc::clone(&self));
+        let job = ApplicationContext::bind(job);
+        let helper = Arc::clone(&self);
         let mut progress = self.progress.lock();
         if progress.posted - progress.finished >= MAX_BACKLOG {
             return;
@@ -98,7 +99,7 @@ impl Helper {
         progress.posted += 1;
         let _ = self.jobs.send(Box::new(move || {
             // A subscriber that panics must not lose the later events.
-            let _ = catch_unwind(AssertUnwindSafe(|| application.call(job)));
+            let _ = catch_unwind(AssertUnwindSafe(job));
             let mut progress = helper.progress.lock();
             progress.finished += 1;
             progress.is_behind &= progress.finished < progress.posted;

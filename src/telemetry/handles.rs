@@ -221,12 +221,13 @@ impl Series {
         if let Some(helper) = helper
             && !backlog.is_report_due.swap(true, Ordering::AcqRel)
         {
-            let application = ApplicationContext::current();
+            // Signals stay blocked. These reports are so frequent that the helper would otherwise take
+            // a signal that the application has blocked since it connected.
             #[expect(clippy::disallowed_methods, reason = "runs on a helper")]
             helper.post(move || {
                 std::thread::sleep(REPORT_DELAY);
                 backlog.is_report_due.store(false, Ordering::Release);
-                application.with_signals(|| backlog.report(&mut backlog.buffers.lock(), || true));
+                backlog.report(&mut backlog.buffers.lock(), || true);
             });
         }
     }
