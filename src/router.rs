@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlock_ring::NodeIndex;
 use serde::Serialize;
 
 pub use self::builder::RouterBuilder;
@@ -18,14 +19,14 @@ use crate::acquire::many::{AcquireAll, AcquireMany};
 use crate::acquire::permits::{Permits, Semaphores};
 use crate::acquire::watch::Holders;
 use crate::cluster::startup::readmission;
-use crate::config::IntoConfig;
+use crate::config::{Config, IntoConfig};
 use crate::error::Error;
 use crate::lease::closing::shutdown::ShutdownReport;
 use crate::lease::guard::Guard;
-use crate::lease::leases::Leases;
+use crate::lease::leases::{Leases, unreserved_key};
 use crate::lease::resume::Resume;
 use crate::lease::scoped::{Fallible, WithError};
-use crate::proto::lease::IntoKey;
+use crate::proto::lease::{IntoKey, Key};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
 use crate::proto::quorum::majority;
@@ -68,8 +69,32 @@ pub struct Route {
     pub view: ViewId,
 }
 
+impl Route {
+    fn new(view: &View, key: &Key, name: impl Fn(NodeIndex) -> Arc<str>) -> Self {
+        let placement = view.place(key);
+        let replicas: Vec<_> = placement.nodes().iter().copied().map(&name).collect();
+        let mut successors: Vec<_> = view.ring().successors(key.as_bytes()).map(&name).collect();
+        successors.sort_by_key(|name| view.out().contains(&**name));
+        Self {
+            owner: Arc::clone(&replicas[0]),
+            quorum: majority(replicas.len()),
+            replicas,
+            successors,
+            view: view.id(),
+        }
+    }
+
+    /// Returns the route that a router with `config` would find in `view`.
+    #[doc(hidden)]
+    pub fn offline(config: &Config, view: &View, key: impl IntoKey) -> Result<Self, Error> {
+        let key = unreserved_key(key, config.router.reserved_keys().as_ref())?;
+        let name = |node| view.member(node).name.as_str().into();
+        Ok(Self::new(view, &key, name))
+    }
+}
+
 impl Router {
-    /// Connects to a cluster, given a [`Config`](crate::Config) or server URLs such as
+    /// Connects to a cluster, given a [`Config`] or server URLs such as
     /// `"redis://127.0.0.1:6379"` (see [`IntoConfig`]).
     ///
     /// The router reads the cluster's *view*, the membership and settings stored on the nodes. If a
@@ -174,10 +199,10 @@ impl Router {
 
     /// Makes a single attempt to acquire the lock on `key`, without waiting for its holder.
     ///
-    /// Of several simultaneous calls for a free key, exactly one wins. In quorum mode they can split
-    /// the replicas among them, and then try again after random delays. A call that finds no winner
-    /// within about seven node timeouts reports contention, or [`Error::NoQuorum`] if a node has failed.
-    /// Beside a frozen replica, that can happen to all of them.
+    /// If several callers try a free key at once, one of them wins, provided that the key's nodes
+    /// answer promptly. In quorum mode the calls can split the replicas among them, and then try
+    /// again after random delays. A call that finds no winner within about seven node timeouts reports
+    /// contention, or [`Error::NoQuorum`] if a node has failed.
     ///
     /// If this process already holds the key, no server is contacted. The timeout for each node is
     /// `router.node_timeout`, by default 5% of the TTL, clamped to between 50 ms and 1 s. If nodes
@@ -375,24 +400,9 @@ impl Router {
         self.check_origin()?;
         let key = self.leases.check_key(key)?;
         self.leases.readiness.check()?;
-        let view_nodes = self.leases.nodes();
-        let name = |node| Arc::clone(&view_nodes.handle(node).name);
-        let placement = view_nodes.view.place(&key);
-        let replicas: Vec<Arc<str>> = placement.nodes().iter().copied().map(name).collect();
-        let mut successors: Vec<_> = view_nodes
-            .view
-            .ring()
-            .successors(key.as_bytes())
-            .map(name)
-            .collect();
-        successors.sort_by_key(|name| view_nodes.view.out().contains(&**name));
-        Ok(Route {
-            owner: Arc::clone(&replicas[0]),
-            quorum: majority(replicas.len()),
-            replicas,
-            successors,
-            view: view_nodes.view.id(),
-        })
+        let nodes = self.leases.nodes();
+        let name = |node| Arc::clone(&nodes.handle(node).name);
+        Ok(Route::new(&nodes.view, &key, name))
     }
 
     /// Takes over a lease that was [handed over](Guard::hand_over) by this process or another. The

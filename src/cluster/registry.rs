@@ -126,6 +126,11 @@ impl NodeRegistry {
         Ok(Self { contents, executor })
     }
 
+    /// Returns how this router can be told to skip the waits on throwaway servers.
+    pub(crate) fn throwaway_advice(&self) -> String {
+        self.contents.lock().config.throwaway_advice()
+    }
+
     /// Renames configured nodes to match the cluster. `names` contains pairs of the configured name
     /// and the cluster's name, and `seeds` is the poll that they were derived from.
     pub(crate) fn rename(

@@ -253,33 +253,15 @@ impl Config {
 
     /// Returns how to avoid all waits on throwaway servers, in the terms of this configuration's source.
     pub fn throwaway_advice(&self) -> String {
-        const RESET: &str = "use another database, or flush this one if its data is disposable";
         if self.router.on_data_loss == OnDataLoss::Continue {
-            return format!(
-                "an earlier start without on_data_loss=continue has stored this wait: on a throwaway server, {RESET}"
-            );
+            return "An earlier start without on_data_loss=continue has stored this wait: in development or CI, use another database".into();
         }
         let setting = match self.url_settings {
             Some(_) => "the URL parameter on_data_loss=continue",
             None if self.origin.file().is_some() => "on_data_loss = \"continue\" under [router]",
             None => "RouterBuilder::on_data_loss(OnDataLoss::Continue)",
         };
-        format!(
-            "with throwaway servers in development or CI, {setting} skips every such wait (to apply it to this server, also {RESET})"
-        )
-    }
-
-    /// Returns how to avoid the wait of a first start, in the same terms.
-    pub(crate) fn how_to_skip_waits(&self) -> String {
-        let once = match self.url_settings {
-            Some(_) => "the URL parameter init=now",
-            None if self.origin.file().is_some() => "init = \"now\" under [router]",
-            None => "Init::Now, by RouterBuilder::init",
-        };
-        format!(
-            "if this cluster has never granted a lock, skip the wait with `ringlock init --now`, or use {once} for this one start; {}",
-            self.throwaway_advice()
-        )
+        format!("To avoid such waits in development or CI, use an empty database with {setting}")
     }
 }
 

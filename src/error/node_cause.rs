@@ -197,18 +197,18 @@ impl fmt::Display for KeptOut {
                 "lost its data, and will be readmitted when most nodes of the cluster answer",
             ),
             Self::StartsAnew { remaining: None } => f.write_str(
-                "a restart or failover may have lost locks: the cluster is being bootstrapped",
+                "servers have restarted or lost data: the cluster is being bootstrapped",
             ),
             Self::StartsAnew {
                 remaining: Some(span),
             } => write!(
                 f,
-                "a restart or failover may have lost locks: the cluster will be bootstrapped in {:?}",
+                "servers have restarted or lost data: the cluster will be bootstrapped in {:?}",
                 whole_millis(*span)
             ),
             Self::Awaits { nodes } => write!(
                 f,
-                "a restart or failover may have lost locks: the cluster will be bootstrapped when {} can be reached too; if that never happens, see `ringlock force`",
+                "servers have restarted or lost data: the cluster will be bootstrapped when {} can be reached too; if that never happens, see `ringlock force`",
                 nodes.join(", ")
             ),
             Self::Refused { node, error } => write!(
@@ -216,7 +216,7 @@ impl fmt::Display for KeptOut {
                 "cannot serve, because the server of node {node} refuses ringlock's writes: {error}"
             ),
             Self::NeedsForce { reason } => {
-                write!(f, "a restart or failover may have lost locks, and {reason}")
+                write!(f, "servers have restarted or lost data, and {reason}")
             }
         }
     }

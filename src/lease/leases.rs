@@ -143,17 +143,11 @@ impl Leases {
     }
 
     pub(crate) fn check_key(&self, key: impl IntoKey) -> Result<Key, KeyError> {
-        let key = key.into_key()?;
-        if let Some(reserved) = self
-            .reserved
-            .get()
-            .map_or(Some(&self.state_prefix), Option::as_ref)
-            && key.as_bytes().starts_with(reserved.as_bytes())
-        {
-            let (key, reserved) = (key.to_string(), reserved.clone());
-            return Err(KeyError::Reserved { key, reserved });
-        }
-        Ok(key)
+        let reserved = self.reserved.get();
+        unreserved_key(
+            key,
+            reserved.map_or(Some(&self.state_prefix), Option::as_ref),
+        )
     }
 
     /// Registers a held lease that may be in no local queue, so that a shutdown finds it.
@@ -234,5 +228,21 @@ impl fmt::Debug for Leases {
         f.debug_struct("Leases")
             .field("membership", &self.membership)
             .finish_non_exhaustive()
+    }
+}
+
+/// Converts `key`, which must not begin with the `reserved` prefix of ringlock's own keys.
+#[inline]
+pub(crate) fn unreserved_key(
+    key: impl IntoKey,
+    reserved: Option<&String>,
+) -> Result<Key, KeyError> {
+    let key = key.into_key()?;
+    match reserved.filter(|it| key.as_bytes().starts_with(it.as_bytes())) {
+        Some(reserved) => Err(KeyError::Reserved {
+            key: key.to_string(),
+            reserved: reserved.clone(),
+        }),
+        None => Ok(key),
     }
 }

@@ -342,7 +342,7 @@ impl RouterBuilder {
         known.is_unused |= is_embedded;
         let options = ConnectOptions {
             timeout: config.router.connect_timeout.max(patience),
-            listener: listener.with_init_advice(config.how_to_skip_waits()),
+            listener: listener.with_throwaway_advice(config.throwaway_advice()),
             readmits: !is_for_management && !known.is_for_force,
         };
         let (connector, leases) =

@@ -212,6 +212,17 @@ pub(crate) fn kept_out(node: &str, wait: Duration) {
     );
 }
 
+/// A failover has begun, and will end after `wait`. The event is `failover_started`.
+pub(crate) fn failover_awaited(node: &str, wait: Duration) {
+    notice::print_wait(
+        wait,
+        &Plain(format_args!(
+            "node {node} cannot grant locks: its keys fail over to other nodes in about {}s, and no action is needed",
+            wait.as_secs() + 1
+        )),
+    );
+}
+
 /// A view excludes nodes whose servers lost their data or were replaced.
 pub(crate) fn excluded(view: ViewId) {
     emit!(INFO, NODE, event = "excluded", %view, "nodes that lost their data are excluded: their previous servers can no longer grant locks");
@@ -277,7 +288,7 @@ pub(crate) fn failover(before: &View, after: &View) {
         match (state(before), state(after)) {
             (old, new) if old == new => {}
             (_, (false, true)) => {
-                emit!(WARN, NODE, event = "failover_started", %node, %view, "a router cannot reach the node: its keys move to other nodes unless it answers");
+                emit!(WARN, NODE, event = "failover_started", %node, %view, "a router gets no locks from the node: its keys move to other nodes unless it recovers");
             }
             (_, (true, false)) => {
                 emit!(WARN, NODE, event = "failed_over", %node, %view, "the node is out: other nodes have its keys until it has recovered");
@@ -334,17 +345,18 @@ pub(crate) fn first_start_failed(error: &Error) {
     emit!(ERROR, VIEW, event = "first_start_failed", error = %Plain(error), "bootstrap failed");
 }
 
-/// Half or more of the nodes lost their data, and all answer.
+/// Half or more of the nodes lost their data, and all answer. A wait gets a notice of its own.
 pub(crate) fn majority_lost(view: ViewId, waits: bool) {
-    const LOST: &str =
-        "a restart or failover may have lost locks: the cluster will be bootstrapped";
+    const LOST: &str = "servers have restarted or lost data: the cluster is bootstrapped again";
     let when = if waits {
         "once all earlier locks have expired"
     } else {
         "at once"
     };
-    emit!(ERROR, VIEW, event = "majority_lost", %view, "{LOST} {when}");
-    notice::print_without_subscriber(&format_args!("{LOST} {when}"));
+    emit!(WARN, VIEW, event = "majority_lost", %view, "{LOST} {when}");
+    if !waits {
+        notice::print_without_subscriber(&format_args!("{LOST} {when}"));
+    }
 }
 
 /// A change brought a node that refuses this router's user.

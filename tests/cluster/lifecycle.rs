@@ -640,12 +640,7 @@ async fn a_server_that_restarted_with_its_data_is_trusted_on_operator_override()
             let other = connect_to(&server, true).await;
             assert!(other.try_acquire(KEY).await.unwrap_err().is_contention());
         } else {
-            fails_with(
-                &router,
-                "other",
-                &["a restart or failover may have lost locks"],
-            )
-            .await;
+            fails_with(&router, "other", &["servers have restarted or lost data"]).await;
         }
     }
 }

@@ -139,7 +139,7 @@ pub(crate) async fn run(
 }
 
 /// Returns the topology that the routers are taken to be configured with, if `config` is a list of URLs.
-/// Where those say nothing, it is the one from `before` the change.
+/// What the change has not touched, or a URL cannot set, is taken from `before` the change.
 fn implied_by_urls(config: &Config, before: &View, after: &Topology) -> Result<Topology, Failure> {
     let address = |node| Ok(cluster::Node::new(config, node)?.server.address());
     let listed = config
@@ -160,6 +160,22 @@ fn implied_by_urls(config: &Config, before: &View, after: &Topology) -> Result<T
         .iter()
         .filter(|it| !has(before, it) && listed.contains(&it.address));
     implied.nodes.extend(added.cloned());
+    let own = config.layout();
+    if before.replicas != after.replicas {
+        implied.replicas = own.replicas;
+    }
+    if before.max_ttl_ms != after.max_ttl_ms {
+        implied.max_ttl_ms = own.max_ttl_ms;
+    }
+    if before.view_lease_ms != after.view_lease_ms {
+        implied.view_lease_ms = own.view_lease_ms;
+    }
+    if before.failover() != after.failover() {
+        implied = implied.with_failover(own.failover());
+    }
+    if before.on_data_loss() != after.on_data_loss() {
+        implied = implied.with_on_data_loss(own.on_data_loss());
+    }
     Ok(config.with_url_settings(implied))
 }
 

@@ -100,16 +100,12 @@ pub(crate) async fn connect_for(
     let (began, retry_for) = (Instant::now(), limit);
     let limit = limit.saturating_add(config.router.connect_timeout + DIAGNOSIS_MARGIN);
     let (progress, waits) = watch::channel(None);
-    let advice = format!(
-        "if this cluster has never granted a lock, `{init_command}` skips the wait; {}",
-        config.throwaway_advice()
-    );
     let connect = async {
         let mut is_reported = false;
         loop {
             let builder = RouterBuilder::from(config.clone());
             match builder
-                .on_progress(announcer(progress.clone(), advice.clone(), output))
+                .on_progress(announcer(progress.clone(), &config, init_command, output))
                 .connect()
                 .await
             {
@@ -152,9 +148,9 @@ pub(crate) async fn connect_for(
         Error::Uninitialised { .. } => {
             Failure::new(Exit::Failed, error.to_string()).next(INIT_ADVICE)
         }
-        Error::Unreachable { .. } => Failure::from(error).next("check each node with `ringlock doctor`; to outlast a failover, raise --wait"),
+        Error::Unreachable { .. } => Failure::from(error).next("check each node with `ringlock doctor`, or raise --wait if a replica is being promoted"),
 error if may_be_failing_over(&error) => Failure::from(error)
-            .next("if a failover is under way, the url will lead to the primary again: retry, or raise --wait"),
+            .next("if a replica is being promoted, the URL will soon lead to a primary again: retry, or raise --wait"),
         error => error.into(),
     })
 }
@@ -163,9 +159,11 @@ error if may_be_failing_over(&error) => Failure::from(error)
 /// bootstrap has left to `remaining`.
 fn announcer(
     remaining: watch::Sender<Option<Duration>>,
-    first_start_advice: String,
+    config: &Config,
+    init_command: &str,
     output: Output,
-) -> impl Fn(&ConnectProgress) + Send + Sync {
+) -> impl Fn(&ConnectProgress) + Send + Sync + use<> {
+    let (init_command, advice) = (init_command.to_owned(), config.throwaway_advice());
     let (began, is_unreachable_reported) = (Instant::now(), AtomicBool::new(false));
     move |progress| {
         let is_news = match progress {
@@ -178,16 +176,15 @@ fn announcer(
                     && !is_unreachable_reported.swap(true, Ordering::Relaxed)
             }
         };
-        if is_news && matches!(progress, ConnectProgress::FirstStart { .. }) {
-            output.note(&format!("ringlock: {progress}; {first_start_advice}"));
-        } else if is_news {
-            output.note(&format!("ringlock: {progress}"));
+        if is_news {
+            let text = progress.explain(&init_command, &advice);
+            output.note(&format!("ringlock: {text}"));
         }
     }
 }
 
 /// The next step after a command has stopped waiting for a bootstrap.
-pub(crate) const RESUME_ADVICE: &str = "run the command again: the wait continues, though after a failover it may start over; if an old primary could not be stopped, first see \"Failovers\" in the guide's Deployment page";
+pub(crate) const RESUME_ADVICE: &str = "run the command again, and the wait continues. If an old primary could not be stopped, first see \"Replica promotion\" in the guide's Deployment page";
 
 fn not_ready(remaining: Option<Duration>) -> Failure {
     let Some(left) = remaining.map(span) else {

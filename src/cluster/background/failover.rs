@@ -14,6 +14,7 @@ use crate::proto::membership::failover::{Contact, Detector, poll_interval};
 use crate::proto::membership::transition::Transition;
 use crate::proto::membership::view::View;
 use crate::proto::time::Instant;
+use crate::telemetry::events;
 
 /// Applies the rules after a poll of the members. Returns when they need the next poll.
 pub(super) async fn apply_rules(
@@ -55,7 +56,16 @@ pub(super) async fn apply_rules(
     if let Some(end) = transition.joint_phase_end() {
         moves.iter_mut().for_each(|it| it.ends_at = end);
     }
-    *nodes.moves.lock() = Some(moves);
+    let known = nodes
+        .moves
+        .lock()
+        .replace(moves.clone())
+        .unwrap_or_default();
+    for it in moves.iter().filter(|it| it.is_near_failover(view, now)) {
+        if view.is_moving(&it.name) && known.iter().all(|other| other.name != it.name) {
+            events::failover_awaited(&it.name, it.ends_at.saturating_since(now));
+        }
+    }
     transition.set_wanted_out(verdict.out);
     verdict
         .changes_at

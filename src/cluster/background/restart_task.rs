@@ -81,7 +81,8 @@ impl RestartTask {
         self.failure = None;
         events::majority_lost(view.id(), waits_after_loss(view));
         let wait_deadline = Arc::clone(&self.wait_deadline);
-        let listener = Listener::new(move |progress| {
+        let mut listener = Listener::default().with_throwaway_advice(registry.throwaway_advice());
+        listener.set_observer(move |progress| {
             if let ConnectProgress::Waiting { remaining } = progress {
                 *wait_deadline.lock() = Some(clock::now() + *remaining);
             }

@@ -47,7 +47,7 @@ impl fmt::Display for ConnectProgress {
             }
             Self::FirstStart { wait } => write!(
                 f,
-                "bootstrapping the cluster: waiting {:?} until any locks that its servers may have forgotten have expired",
+                "starting a new cluster, whose servers may have lost locks in a recent restart: waiting {:?} until those have expired",
                 whole_millis(*wait)
             ),
             Self::Waiting { remaining } => write!(
@@ -55,6 +55,23 @@ impl fmt::Display for ConnectProgress {
                 "waiting until all earlier locks have expired: {:?} left",
                 whole_millis(*remaining)
             ),
+        }
+    }
+}
+
+impl ConnectProgress {
+    /// Returns the message for the start of a wait, with its reason and how to avoid it. `init_command`
+    /// skips the wait of a new cluster.
+    #[doc(hidden)]
+    pub fn explain(&self, init_command: &str, throwaway_advice: &str) -> String {
+        match self {
+            Self::FirstStart { .. } => format!(
+                "{self}. If it has never granted a lock, `{init_command}` skips the wait. {throwaway_advice}"
+            ),
+            Self::Waiting { .. } => {
+                format!("servers have restarted or lost data: {self}. {throwaway_advice}")
+            }
+            Self::Unreachable { .. } => self.to_string(),
         }
     }
 }
@@ -74,8 +91,8 @@ pub(crate) struct Listener {
     is_outage_reported: Arc<AtomicBool>,
     /// Whether the start of the wait has been reported, so that retries do not report it again.
     is_reported: Arc<AtomicBool>,
-    /// How this process can be told to skip the wait of a first start.
-    init_advice: String,
+    /// How this process can be told to skip the waits on throwaway servers.
+    throwaway_advice: String,
 }
 
 impl Listener {
@@ -94,9 +111,9 @@ impl Listener {
         }
     }
 
-    pub(crate) fn with_init_advice(self, init_advice: String) -> Self {
+    pub(crate) fn with_throwaway_advice(self, throwaway_advice: String) -> Self {
         Self {
-            init_advice,
+            throwaway_advice,
             ..self
         }
     }
@@ -154,10 +171,7 @@ impl Listener {
         } else {
             ConnectProgress::Waiting { remaining: wait }
         };
-        let mut text = progress.to_string();
-        if is_first {
-            text += &format!("; {}", self.init_advice);
-        }
+        let text = progress.explain("ringlock init --now", &self.throwaway_advice);
         events::first_start_waits(wait, &text);
         match &self.callback {
             Some(hear) => hear(&progress),

@@ -502,3 +502,12 @@ fn a_silent_server_delays_no_command() {
     );
     testbed.servers[1].thaw();
 }
+
+#[test]
+fn doctor_leaves_no_key_that_seems_awaited() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    testbed.both(&["doctor"], 0);
+    let tracked = testbed.servers[0].info("tracking_total_keys");
+    assert_eq!(tracked.as_deref(), Some("0"));
+}

@@ -78,6 +78,15 @@ fn a_place_on_the_ring_is_calculated_without_a_server() {
 }
 
 #[test]
+fn a_route_is_calculated_for_the_largest_cluster() {
+    let testbed = Testbed::from_servers(Vec::new(), 1);
+    let node = |it| format!("[[node]]\nname = 'n{it}'\nurl = 'redis://127.0.0.1:1/{it}'\n");
+    std::fs::write(testbed.file(), (0..4096).map(node).collect::<String>()).unwrap();
+    let route = testbed.run(&["route", "k", "--offline", "--json"]).json();
+    assert_eq!(route["successors"].as_array().unwrap().len(), 4096);
+}
+
+#[test]
 fn a_duration_without_a_clear_unit_is_refused_everywhere() {
     let testbed = Testbed::from_servers(Vec::new(), 1);
     for (arguments, advice) in [

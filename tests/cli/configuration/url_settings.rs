@@ -119,6 +119,31 @@ fn the_database_and_tls_parameters_of_other_clients_are_never_dropped_silently()
 }
 
 #[test]
+fn the_wait_after_a_restart_names_its_reason_and_a_remedy() {
+    let (mut testbed, url) = server();
+    testbed.both(&["--nodes", &url, "init", "--now"], 0);
+    crate::support::servers::restart_with_data(&mut testbed.servers[0]);
+    let job = ["--nodes", &url, "exec", "job", "--", "true"];
+    let run = testbed.interrupt(&job, "on_data_loss=continue");
+    assert!(run.stderr.contains("servers have restarted"), "{run:?}");
+}
+
+#[test]
+fn a_change_to_a_default_asks_for_no_setting_that_the_urls_lack() {
+    let (testbed, url) = server();
+    let url = format!("{url}?ttl=1s&max_ttl=1s");
+    let init = format!("{url}&view_lease=1s&on_data_loss=continue");
+    testbed.both(&["--nodes", &init, "init", "--now"], 0);
+    let plan = ["plan", "on-data-loss", "wait", "--out", "plan.json"];
+    assert_eq!(
+        testbed.run(&[&["--nodes", &url], &plan[..]].concat()).code,
+        0
+    );
+    let run = testbed.run(&["--nodes", &url, "apply", "plan.json"]);
+    assert!(run.code == 0 && !run.stdout.contains("next:"), "{run:?}");
+}
+
+#[test]
 fn the_advice_for_a_throwaway_server_ends_its_waits() {
     let (mut testbed, url) = server();
     let run = try_job(&testbed, &format!("{url}?max_ttl=4s"));

@@ -75,6 +75,15 @@ fn keys_move_away_and_back_with_a_lease() {
 }
 
 #[test]
+fn a_command_says_that_it_waits_for_a_failover() {
+    let mut testbed = start(3, LONG);
+    testbed.servers[2].kill();
+    let run = testbed.run(&["exec", "--wait", "60", KEY, "--", "true"]);
+    let notices = run.stderr.matches("node c cannot grant locks").count();
+    assert_eq!((run.code, notices), (0, 1), "{run:?}");
+}
+
+#[test]
 fn the_new_format_is_used_only_while_the_setting_is_on() {
     let testbed = Testbed::short(3, 3, 1);
     let mut before = document(&testbed);

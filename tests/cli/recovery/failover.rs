@@ -83,7 +83,7 @@ fn doctor_warns_from_half_of_the_nodes_on() {
     assert_eq!(check(with(&[2, 3]))["verdict"], "ok");
     assert_eq!(check(with(&[0, 2, 3]))["verdict"], "ok");
     assert_warns(with(&[0]), "1 of 1 nodes");
-    assert_warns(with(&[0, 2]), "one failover can give a key two holders");
+    assert_warns(with(&[0, 2]), "one promotion can give a key two holders");
     assert_warns(with(&[0, 1, 2]), "if 2 nodes have an old primary");
     assert_warns(with(&[0, 1, 2, 3]), "2 of 4 nodes");
     limit_writes(&testbed.servers[0], 1, 10);
@@ -244,7 +244,7 @@ fn doctor_does_not_count_joining_nodes_against_a_failover() {
     let run = testbed.run(&["doctor"]);
     assert!(
         run.stdout
-            .contains("one failover can give a key two holders"),
+            .contains("one promotion can give a key two holders"),
         "{run:?}"
     );
 }

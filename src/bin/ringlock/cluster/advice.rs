@@ -20,7 +20,7 @@ use crate::output::{Exit, Failure, printable};
 const ABORT: &str = "ringlock abort";
 const READMIT: &str = "ringlock readmit --wait";
 const READMITS: &str = "waits until the nodes serve again, which a running router also brings about; if a replica was promoted, first stop or demote the old primary";
-const BOOTSTRAPS: &str = "bootstraps the cluster; list all its nodes, because bootstrapping only some creates a second cluster; after a DNS or virtual-IP failover, first stop or demote the old primary";
+const BOOTSTRAPS: &str = "bootstraps the cluster; list all its nodes, because bootstrapping only some creates a second cluster; if its address now leads to a promoted replica, first stop or demote the old primary";
 
 /// The repair steps for an operator.
 #[derive(Debug, Default, Serialize)]
@@ -142,7 +142,7 @@ impl Advice {
             "next: wait for the promotion of a replica of {names}, and until then do not restart a primary that has a replica, which would overwrite the replica's data; if none comes, check the sentinels or Redis Cluster servers in the urls first: a primary that they do not report may still be granting locks; start a stopped primary that has no replica with whatever data is left"
         ));
         let others = names(false).map(|names| format!(
-            "next: unless it has a replica, start {names} with whatever data is left; with a replica, fail over instead (see \"Changed addresses\" in the guide's Operations page), because a restart would overwrite the replica's data; if it is running, see `ringlock doctor`"
+            "next: unless it has a replica, start {names} with whatever data is left; with a replica, promote that instead (see \"Changed addresses\" in the guide's Operations page), because a restart would overwrite the replica's data; if it is running, see `ringlock doctor`"
         ));
         managed.into_iter().chain(others)
     }
@@ -436,7 +436,7 @@ impl Advice {
         let lowered: Vec<_> = lowered.collect();
         if rest.failover() && rest.max_out() == 0 {
             self.if_lost_edits
-                .push("set failover = false (in URLs, remove it)".into());
+                .push("remove the setting failover".into());
         }
         self.if_lost_edits
             .extend(lowered.iter().map(|(prefix, count)| {

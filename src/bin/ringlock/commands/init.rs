@@ -245,8 +245,8 @@ fn report(reporter: &mut ProgressReporter, progress: &ConnectProgress) {
     const WAIT_MESSAGE: &str = "waiting until all earlier locks have expired";
     match progress {
         ConnectProgress::FirstStart { .. } => {
-            let advice = "if this cluster has never granted a lock, `ringlock init --now` with the same options skips the wait";
-            reporter.introduce(&format!("{progress}; {advice}"), WAIT_MESSAGE)
+            let advice = "If it has never granted a lock, `ringlock init --now` with the same options skips the wait";
+            reporter.introduce(&format!("{progress}. {advice}"), WAIT_MESSAGE)
         }
         ConnectProgress::Waiting { remaining } => reporter.report(WAIT_MESSAGE, Some(*remaining)),
         other => reporter.report(&other.to_string(), None),

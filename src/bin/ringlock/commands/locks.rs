@@ -193,7 +193,7 @@ pub(crate) fn warn_of_lost_entries(snapshot: &ClusterSnapshot<'_>, output: Outpu
     for (report, (state, _)) in snapshot.server_reports.iter().zip(snapshot.states()) {
         if matches!(state, State::Absent | State::Quarantined) {
             output.note(&format!(
-                "warning: node {} is not serving: after a data loss or failover there, a holder may still run although its lock is not shown or has been released",
+                "warning: node {} is not serving: after a data loss or a promotion there, a holder may still run although its lock is not shown or has been released",
                 printable(report.name.as_bytes())
             ));
         }

@@ -113,7 +113,7 @@ pub(crate) async fn run(
 }
 
 /// Returns the view that a new cluster with this configuration would have.
-fn configured(config: &Config) -> Result<View, Failure> {
+pub(super) fn configured(config: &Config) -> Result<View, Failure> {
     let topology = config.layout();
     let checked = topology.check_new();
     checked.map_err(ringlock::ConfigError::from)?;

@@ -45,31 +45,15 @@ struct Route {
 
 pub(crate) async fn run(
     options: &Options,
-    mut config: Config,
+    config: Config,
     output: Output,
 ) -> Result<ExitCode, Failure> {
-    if options.offline {
-        // Compute the route with an in-memory cluster that has the same configuration.
-        for node in &mut config.nodes {
-            node.url = "memory://".into();
-        }
-        config.router.init = Init::Now;
-    }
-    // A route query must not initialize a cluster, except an in-memory one, which is private to
-    // this process.
-    let is_embedded = |url: &str| url.starts_with("memory://");
-    if !config.nodes.iter().all(|node| is_embedded(&node.url)) {
-        config.router.init = Init::Never;
-    }
     let key = options.key.as_bytes();
-    let router = Router::connect(config).await.map_err(|error| match error {
-        Error::Uninitialised { .. } => Failure::new(Exit::Failed, "no node serves a view yet")
-            .next(format!(
-                "{INIT_ADVICE}; `ringlock ring` shows the shares as configured"
-            )),
-        error => error.into(),
-    })?;
-    let route = router.route(key)?;
+    let route = if options.offline {
+        ringlock::Route::offline(&config, &super::ring::configured(&config)?, key)?
+    } else {
+        connect(config).await?.route(key)?
+    };
     let names = |names: &[std::sync::Arc<str>]| names.iter().map(ToString::to_string).collect();
     let view = (!options.offline).then_some(route.view);
     let route = Route {
@@ -88,6 +72,22 @@ pub(crate) async fn run(
         human,
     )?;
     Ok(ExitCode::SUCCESS)
+}
+
+async fn connect(mut config: Config) -> Result<Router, Failure> {
+    // A route query must not initialize a cluster, except an in-memory one, which is private to
+    // this process.
+    let is_embedded = |url: &str| url.starts_with("memory://");
+    if !config.nodes.iter().all(|node| is_embedded(&node.url)) {
+        config.router.init = Init::Never;
+    }
+    Router::connect(config).await.map_err(|error| match error {
+        Error::Uninitialised { .. } => Failure::new(Exit::Failed, "no node serves a view yet")
+            .next(format!(
+                "{INIT_ADVICE}; `ringlock ring` shows the shares as configured"
+            )),
+        error => error.into(),
+    })
 }
 
 fn human(route: &Route) -> String {

@@ -20,7 +20,7 @@ use crate::locks_view::{LockView, LocksView};
 use crate::output::{Exit, Failure, Output, millis, span};
 use crate::progress::ProgressReporter;
 
-/// Seal nodes for a planned restart or failover.
+/// Seal nodes for a planned restart, or the promotion of a replica.
 ///
 /// Exit code 0 means that you may stop the server. Restart it within the printed time to keep its
 /// leases.
@@ -375,7 +375,7 @@ fn human(sealed: &Sealed) -> String {
         ));
     }
     if sealed.has_sentinels && budget.is_some() {
-        lines.push("with Sentinel, use SENTINEL FAILOVER, or restart well within down-after-milliseconds: a server that returns during a failover loses its leases".into());
+        lines.push("with Sentinel, use SENTINEL FAILOVER, or restart well within down-after-milliseconds: a server that returns while its replica is being promoted loses its leases".into());
     }
     let ending = &sealed.ending;
     if !ending.is_empty() {

@@ -102,7 +102,7 @@ impl Identity {
             (run, _) => {
                 let field = run.map_or("run_id", |_| "master_replid");
                 let message = format!(
-                    "the server's INFO has no {field}, which ringlock needs to detect a restart or failover"
+                    "the server's INFO has no {field}, which ringlock needs to detect a restart or a promoted replica"
                 );
                 Err(NodeError::new(NodeErrorKind::Unsuitable, message))
             }

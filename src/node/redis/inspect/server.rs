@@ -194,20 +194,19 @@ impl Server {
     #[doc(hidden)]
     pub async fn check_wait_queues(&self) -> Result<(), NodeError> {
         let (key, channel) = (self.state("probe"), self.state("r:probe"));
-        let commands: [&[&[u8]]; 7] = [
-            &[b"CLIENT", b"CACHING", b"NO"],
+        let commands: [&[&[u8]]; 8] = [
             &[b"ZADD", &key, b"XX", b"0", b""],
             &[b"ZRANGE", &key, b"0", b"0"],
             &[b"ZRANK", &key, b""],
             &[b"ZREM", &key, b""],
             &[b"PUBLISH", &channel, b""],
+            // After the reads, because the server would go on counting a tracked key as awaited.
+            &[b"CLIENT", b"TRACKING", b"ON", b"OPTOUT"],
+            &[b"CLIENT", b"CACHING", b"NO"],
             &[b"SUBSCRIBE", &channel],
         ];
-        let write = |out: &mut Vec<u8>| {
-            command(out, &[b"CLIENT", b"TRACKING", b"ON", b"OPTOUT"]);
-            commands.iter().for_each(|parts| command(out, parts));
-        };
-        let answers = self.open().await?.ask(write, 1 + commands.len()).await?;
+        let write = |out: &mut Vec<u8>| commands.iter().for_each(|parts| command(out, parts));
+        let answers = self.open().await?.ask(write, commands.len()).await?;
         let denial = ErrorReply::all(&answers).find(ErrorReply::is_denial);
         denial.map_or(Ok(()), |error| Err(error.explain()))
     }

@@ -27,7 +27,7 @@ const NODE_TIMEOUT: &str = "cluster-node-timeout";
 /// A primary measures the lag in whole seconds, and checks it once per second.
 const LAG_MARGIN: Duration = Duration::from_secs(2);
 
-const REMEDY: &str = "on each primary and its replicas, set min-replicas-to-write to the number of replicas, and min-replicas-max-lag (seconds, not 0) at least 2 s below the failover delay (Sentinel: down-after-milliseconds; Redis Cluster: cluster-node-timeout); a node then grants nothing while a replica is missing. Or use three or more servers without failover. Until then, a sentinel user needs SENTINEL MASTER and SENTINEL REPLICAS, or a failover is unsafe even without a partition";
+const REMEDY: &str = "on each primary and its replicas, set min-replicas-to-write to the number of replicas, and min-replicas-max-lag (seconds, not 0) at least 2 s below the delay of a promotion (Sentinel: down-after-milliseconds; Redis Cluster: cluster-node-timeout); a node then grants nothing while a replica is missing. Or use three or more servers without replicas. Until then, a sentinel user needs SENTINEL MASTER and SENTINEL REPLICAS, or a promotion is unsafe even without a partition";
 
 pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Report) {
     let (mut replicated, mut unprotected) = (Vec::new(), Vec::new());
@@ -65,30 +65,30 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         .as_ref()
         .is_some_and(|it| !waits_after_loss(it))
     {
-        let detail = "with on_data_loss = \"continue\", any failover can give a key two holders and decreasing fencing tokens";
+        let detail = "with on_data_loss = \"continue\", any promotion of a replica can give a key two holders and decreasing fencing tokens";
         report.warn(CHECK, None, detail, data_loss::CONTINUE_REMEDY);
     } else if exposed == 0 {
         let detail = format!(
-            "a primary that is cut off stops writing after {MAX_LAG}, which must be at least 2 s below the failover delay; one that resumes after a freeze may still grant locks for a second"
+            "a primary that is cut off stops writing after {MAX_LAG}, which must be at least 2 s below the delay of a promotion; one that resumes after a freeze may still grant locks for a second"
         );
         report.ok(CHECK, None, detail);
     } else if 2 * can_fail_over < members {
         // Protected nodes count too: a server that rejects writes still confirms the old view.
         let detail = format!(
-            "{can_fail_over} of {members} nodes can fail over, and a majority excludes an old primary"
+            "{can_fail_over} of {members} nodes have replicas, and after a promotion a majority excludes an old primary"
         );
         report.ok(CHECK, None, detail);
     } else {
         let limit = describe_limit(snapshot, &names);
         let detail = format!(
-            "{exposed} of {members} nodes can fail over while the old primary keeps granting locks ({}): {limit}; ringlock stops such a server only on a best-effort basis",
+            "{exposed} of {members} nodes can have a replica promoted while the old primary keeps granting locks ({}): {limit}; ringlock stops such a server only on a best-effort basis",
             unprotected.join("; ")
         );
         report.warn(CHECK, None, detail, REMEDY);
     }
 }
 
-/// Says how many failovers among the nodes `names` can give a key two holders.
+/// Says how many promotions among the nodes `names` can give a key two holders.
 fn describe_limit(snapshot: &ClusterSnapshot<'_>, names: &[String]) -> String {
     // The nodes on one Redis Cluster primary fail over together.
     let reports = snapshot
@@ -100,9 +100,9 @@ fn describe_limit(snapshot: &ClusterSnapshot<'_>, names: &[String]) -> String {
         .iter()
         .map(|own| servers.iter().filter(|it| *it == own).count());
     match names.len().div_ceil(sharing.max().unwrap_or(1)) {
-        ..=2 => "one failover can give a key two holders if the old primary keeps running".into(),
+        ..=2 => "one promotion can give a key two holders if the old primary keeps running".into(),
         _ => format!(
-            "one node's failover is safe, but a key can get two holders if {} nodes have an old primary that still runs",
+            "one promotion is safe, but a key can get two holders if {} nodes have an old primary that still runs",
             names.len().div_ceil(2)
         ),
     }

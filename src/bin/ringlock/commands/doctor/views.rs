@@ -159,7 +159,7 @@ fn address(view: &View, server_report: &ServerReport<'_>, report: &mut Report) {
     let member = view.members().find(|member| member.name == name);
     if let Some(member) = member.filter(|member| member.address != configured) {
         let detail = format!(
-            "the cluster has this node at {}, not at {configured}: after a failover or a data loss, a process with this address needs to reach the cluster's address for the node",
+            "the cluster has this node at {}, not at {configured}: after a promotion or a data loss, a process with this address needs to reach the cluster's address for the node",
             member.address
         );
         let remedy = "if the cluster's address is the newer one, update the configuration; if the node has moved since, run `ringlock plan move` and `ringlock apply`; behind a tunnel or NAT, keep a router running that uses the cluster's address";
