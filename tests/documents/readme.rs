@@ -62,6 +62,14 @@ cargo new --quiet other
 cp ringlock/Cargo.lock other
 cd other";
 
+/// The README's first program connects to a server that the reader already has. The test starts that
+/// server on another port, because the default one may belong to whoever runs the test.
+const OWN_SERVER: &str = "\
+```sh
+redis-server --port 7005 --save '' --daemonize yes
+until redis-cli -p 7005 ping; do sleep 0.1; done
+```";
+
 #[test]
 fn the_readme_and_then_the_tutorial_are_followed_word_by_word() {
     let session = reader("readme").unwrap();
@@ -134,14 +142,17 @@ fn readme_with(source: &str) -> String {
 
 /// Follows `readme` and then the tutorial in one shell, with whatever the README leaves behind.
 fn follow(session: &Session, readme: &str) {
-    let page = Page::parse("README.md", readme).unwrap();
+    let readme = readme.replace("127.0.0.1:6379", "127.0.0.1:7005");
+    assert!(!readme.contains("6379"), "the default port is still used");
+    let page = Page::parse("README.md", &readme).unwrap();
     let is_program =
         |step: &&Step| matches!(step, Step::File { name, .. } if name.ends_with(".rs"));
     let programs = page.steps.iter().filter(is_program).count();
     let blocks = readme.matches("```rust").count();
     assert_eq!(programs, blocks, "a program names no file to put it into");
     let tutorial = Page::read(Path::new("docs/guide/getting_started.md")).unwrap();
-    let page = page.followed_by(tutorial);
+    let own_server = Page::parse("the reader's server", OWN_SERVER).unwrap();
+    let page = own_server.followed_by(page).followed_by(tutorial);
     let result = session.follow(&page);
     println!("{}:\n{}", page.name, crate::commands(&page));
     assert!(result.is_ok(), "{}", result.unwrap_err());
