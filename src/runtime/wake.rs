@@ -6,6 +6,10 @@
 //!
 //! With several workers, even a single caller is woken in that way. Such a caller cannot overtake the
 //! task in a worker's LIFO slot, which spares it a task of its own in `lease/resume.rs`.
+//!
+//! A connection's own thread reads each reply at once, however busy the application is. Its callers
+//! would always find it idle, and write their requests one by one. So the connection holds requests
+//! back while many callers are about to run.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -20,6 +24,17 @@ use crate::runtime::application::ApplicationContext;
 
 /// For fewer callers on a single worker, the extra task would cost more than it saves.
 const MIN_RELAYED: usize = 3;
+
+/// From this many callers that have their replies and have yet to run, the runtime counts as busy.
+const MIN_BUSY: usize = 4;
+
+/// The sending end of a connection.
+pub(crate) trait Batching: Send + Sync + 'static {
+    /// Collects new requests until [`Self::send_held`], or for a moment if the callers block their runtime.
+    fn hold_requests(&self);
+
+    fn send_held(&self);
+}
 
 thread_local! {
     /// The callers that have been woken inside [`Relay::batch`].
@@ -116,13 +131,15 @@ struct Relayed {
 }
 
 impl Relayed {
-    /// Does the work of one task.
-    fn wake_all(&mut self) {
+    /// Ends one task, and returns how many callers it has woken.
+    fn wake_all(&mut self) -> usize {
         self.tasks -= 1;
+        let count = self.wakers.len();
         for waker in self.wakers.drain(..) {
             relayed_slot(&waker).store(waker.data().addr(), Ordering::Relaxed);
             waker.wake();
         }
+        count
     }
 }
 
@@ -142,7 +159,7 @@ impl Relay {
     }
 
     /// Runs `deliver`, and then wakes the callers that it has answered.
-    pub(crate) fn batch(&mut self, deliver: impl FnOnce()) {
+    pub(crate) fn batch(&mut self, sender: &Arc<impl Batching>, deliver: impl FnOnce()) {
         let Some(runtime) = &self.runtime else {
             return deliver();
         };
@@ -161,12 +178,21 @@ impl Relay {
             let tasks = self.callers.extract_if(.., |it| is_its_task(it));
             let mut relayed = self.relayed.lock();
             relayed.wakers.extend(tasks.map(|it| it.waker));
+            if relayed.wakers.len() >= MIN_BUSY {
+                sender.hold_requests();
+            }
             // A task may be stuck behind blocking code, so up to one for each worker is pending.
             if relayed.tasks < self.workers {
                 relayed.tasks += 1;
                 drop(relayed);
-                let relayed = Arc::clone(&self.relayed);
-                runtime.spawn(async move { relayed.lock().wake_all() });
+                let (relayed, sender) = (Arc::clone(&self.relayed), Arc::clone(sender));
+                runtime.spawn(async move {
+                    let woken = relayed.lock().wake_all();
+                    if woken >= MIN_BUSY {
+                        requeue().await;
+                        sender.send_held();
+                    }
+                });
             }
         }
         self.callers.drain(..).for_each(|it| it.waker.wake());
@@ -177,4 +203,18 @@ impl Relay {
         self.callers.shrink_to_fit();
         self.relayed.lock().wakers.shrink_to_fit();
     }
+}
+
+/// Moves the current task to the back of its worker's queue. Unlike after `yield_now`, another worker
+/// can take it from there if the next task blocks.
+async fn requeue() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }

@@ -3,6 +3,10 @@
 //! Normally a batch is held back until it is as large as what is in flight, or until a reply
 //! arrives. With a distant server, that wait costs a second round trip. A *flush* sends the batch
 //! anyway. Flushes are rate limited by a token bucket, so that a busy connection still batches.
+//!
+//! While the application's runtime is busy, a *hold* keeps even an idle connection from sending small
+//! batches (`runtime/wake.rs`). Gathering cannot replace it: that starts only once batches are large,
+//! and runs on a thread that does not know which callers are about to run.
 
 use std::time::Duration;
 
@@ -15,18 +19,42 @@ const FLUSHES_PER_ROUND_TRIP: u32 = 8;
 /// flush often happens while the caller is still submitting its requests.
 const MAX_BURST: u32 = 4;
 
+/// How long a blocked runtime can delay the requests that are held for its callers. The timer adds up to 2 ms.
+const MAX_HOLD: Duration = Duration::from_millis(1);
+
 /// The flush state of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Flush {
     /// The next batch is sent however small it is.
     pub(crate) is_granted: bool,
-    /// When the node's task must send what the rate limit has kept back.
+    /// Callers send only full batches, until `retry_at` at the latest.
+    is_held: bool,
+    /// Whether a release has passed that hold.
+    has_released: bool,
+    /// When the node's task must send what a hold or the rate limit has kept back.
     pub(crate) retry_at: Option<Instant>,
     /// When the bucket is full again.
     refilled_at: Instant,
 }
 
 impl Flush {
+    /// Must be called by the node's task, which sets its timer afterward.
+    pub(crate) fn hold(&mut self, now: Instant) {
+        self.is_held = true;
+        self.retry_by(now + MAX_HOLD);
+    }
+
+    /// Returns true if a new request must wait for the end of a hold. The first release does not, because its
+    /// caller may be about to block or exit.
+    pub(crate) fn holds(&mut self, is_release: bool) -> bool {
+        self.is_held && (!is_release || std::mem::replace(&mut self.has_released, true))
+    }
+
+    /// Ends a hold and stops the timer.
+    pub(crate) fn stop_waiting(&mut self) {
+        (self.retry_at, self.is_held, self.has_released) = (None, false, false);
+    }
+
     /// Returns true if the timer of the node's task must be moved forward to `time`.
     pub(crate) fn retry_by(&mut self, time: Instant) -> bool {
         let is_sooner = self.retry_at.is_none_or(|it| time < it);
@@ -54,6 +82,20 @@ impl Flush {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hold_lets_one_release_pass_and_is_never_prolonged() {
+        let (mut flush, now) = (Flush::default(), Instant::default());
+        for _ in 0..2 {
+            assert!(!flush.holds(false) && !flush.holds(true));
+            flush.hold(now);
+            assert!(flush.holds(false) && !flush.holds(true));
+            flush.hold(now + MAX_HOLD / 2);
+            assert!(flush.holds(true));
+            assert_eq!(flush.retry_at, Some(now + MAX_HOLD));
+            flush.stop_waiting();
+        }
+    }
 
     #[test]
     fn a_short_burst_is_followed_by_eight_flushes_per_round_trip() {

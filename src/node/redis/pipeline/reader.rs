@@ -78,7 +78,7 @@ const ALWAYS: Instant = Instant::from_nanos(1);
 
 /// The receiving end of one connection.
 pub(crate) struct ConnectionReader<'a> {
-    pipeline: &'a Pipeline,
+    pipeline: &'a Arc<Pipeline>,
     address: &'a Address,
     clock_monitor: &'a mut ClockMonitor,
     dialect: Arc<Dialect>,
@@ -101,7 +101,7 @@ impl<'a> ConnectionReader<'a> {
     /// closed and empty. Returns why it ended, and the last known status of the
     /// server. Requests that are unanswered then fail.
     pub(crate) async fn serve(
-        pipeline: &'a Pipeline,
+        pipeline: &'a Arc<Pipeline>,
         address: &'a Address,
         clock_monitor: &'a mut ClockMonitor,
         connection: Connection,
@@ -352,7 +352,7 @@ impl<'a> ConnectionReader<'a> {
         completion.clock_hold = self.clock_monitor.hold();
         self.pipeline.apply_completion(completion, now);
         self.shrink_at.get_or_insert(now + SHRINK_DELAY);
-        self.relay.batch(|| deliver(&mut answers));
+        self.relay.batch(self.pipeline, || deliver(&mut answers));
         self.answers = answers;
         outcome
     }

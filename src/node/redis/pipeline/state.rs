@@ -46,7 +46,7 @@ use crate::node::redis::codec::request::{
 use crate::node::redis::pipeline::attempts::ConnectAttempts;
 use crate::node::redis::pipeline::completion::Completion;
 use crate::node::redis::pipeline::evictions::Evictions;
-use crate::node::redis::pipeline::queue::Queue;
+use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::node::redis::pipeline::script_reload::without_released;
 use crate::node::redis::pipeline::server_clock::ServerClock;
 use crate::node::redis::pipeline::writer::Writer;
@@ -55,6 +55,7 @@ use crate::proto::node::message::{NodeError, Reply, Request};
 use crate::proto::time::Instant;
 use crate::runtime::fork::ProcessOrigin;
 use crate::runtime::helper::without_blocking;
+use crate::runtime::wake::Batching;
 use crate::telemetry::metrics::PipelineMeter;
 
 /// The maximum number of writes that one caller makes for others before the node's task takes over.
@@ -149,6 +150,20 @@ impl State {
     }
 }
 
+impl Batching for Pipeline {
+    fn hold_requests(&self) {
+        if let Some(writer) = self.state.lock().writer() {
+            writer.hold(clock::now());
+        }
+    }
+
+    fn send_held(&self) {
+        if !self.origin.is_forked_child() {
+            self.retry_flush();
+        }
+    }
+}
+
 impl Pipeline {
     pub(crate) fn new(meter: PipelineMeter, is_literal: bool) -> Self {
         let state = State {
@@ -183,11 +198,15 @@ impl Pipeline {
             pending.deadline,
             matches!(pending.request, Request::AcquireAny(_)),
         );
+        let is_release = matches!(pending.request, Request::Release { .. });
         state.queue.push(pending);
         if state.timer.is_none_or(|timer| deadline < timer) {
             self.attention.notify_one();
         }
         let waiting = state.queue.len();
+        if waiting < MAX_BATCH && state.writer().is_some_and(|it| it.flush.holds(is_release)) {
+            return;
+        }
         match state.writer() {
             Some(writer) if writer.gathers(waiting, is_for_permits) => {
                 if !std::mem::replace(&mut writer.is_gathering, true) {
@@ -273,11 +292,11 @@ impl Pipeline {
         self.send_queued(state);
     }
 
-    /// Sends what the rate limit has delayed.
+    /// Sends what a hold or the rate limit has delayed.
     pub(crate) fn retry_flush(&self) {
         let mut state = self.state.lock();
         if let Some(writer) = state.writer() {
-            writer.flush.retry_at = None;
+            writer.flush.stop_waiting();
         }
         self.send_queued(state);
     }

@@ -52,9 +52,9 @@ const ANSWER_TIME_MARGIN: u32 = 2;
 
 /// From this average batch size on, callers leave sending to the node's task, which first lets all
 /// runnable tasks add their requests. Smaller batches are sent directly, because waking the task
-/// would be most of their cost. A lower value slows 16 callers of one node, and a higher one slows
-/// 256 callers of five.
-const MIN_GATHERED_BATCH: f32 = 12.0;
+/// would be most of their cost. A lower value splits the batches of 16 callers on one CPU, and a
+/// higher one slows 256 callers of five nodes.
+const MIN_GATHERED_BATCH: f32 = 20.0;
 
 /// The weight of one batch in the moving average of batch sizes.
 const SIZE_SMOOTHING: f32 = 1.0 / 8.0;
@@ -288,6 +288,13 @@ impl Writer {
         // Each batch with such a request makes the server read the whole semaphore.
         let is_costly = is_for_permits && self.in_flight.batches() > 0;
         (is_costly || self.usual_size >= MIN_GATHERED_BATCH) && waiting < MAX_BATCH
+    }
+
+    /// Keeps callers from sending small batches, unless the batches are large anyway.
+    pub(crate) fn hold(&mut self, now: Instant) {
+        if self.usual_size < MIN_GATHERED_BATCH {
+            self.flush.hold(now);
+        }
     }
 
     /// Starts the heartbeat if the connection is busy, and returns true if it did. A single caller
