@@ -46,6 +46,8 @@ pub(crate) enum Action {
         ttl: Time,
         wait: Time,
     },
+    /// The request is a key of `acquire_many`, which gets a full attempt even after its wait.
+    IsOneOfMany { call_id: CallId },
     /// The lease is granted until `until`; timestamped after the call. `view` and `replicas` are
     /// the router's at that time.
     Granted {

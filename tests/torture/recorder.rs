@@ -148,6 +148,13 @@ impl Recorder {
         self.log.write(action);
     }
 
+    /// Records that the `count` requests from `first` are the keys of one `acquire_many`.
+    pub(crate) fn mark_many(&self, first: CallId, count: usize) {
+        for call_id in (first..).take(count) {
+            self.log.write(Action::IsOneOfMany { call_id });
+        }
+    }
+
     pub(crate) fn abandoned(&self, call_id: CallId) {
         self.log.write(Action::Abandoned { call_id });
     }

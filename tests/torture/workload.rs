@@ -213,6 +213,7 @@ impl LeaseHandle {
         let keys = self.keys();
         let recorder = &self.recorder;
         let first = recorder.asked(&keys, ttl, wait);
+        recorder.mark_many(first, keys.len());
         let acquire = recorder
             .router
             .acquire_many(keys.clone())

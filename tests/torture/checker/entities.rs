@@ -51,6 +51,8 @@ pub(super) struct Call {
     pub(super) asked: Time,
     pub(super) ttl: Time,
     pub(super) wait: Time,
+    /// Whether it is a key of `acquire_many`.
+    pub(super) is_one_of_many: bool,
     pub(super) answer: Answer,
     /// Whether the error names a node that grants nothing because its clock was stepped.
     pub(super) met_a_hold: bool,

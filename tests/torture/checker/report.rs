@@ -124,6 +124,7 @@ impl Counts {
             }
             Action::FaultStarted { fault, .. } => *self.faults.entry(kind(fault)).or_default() += 1,
             Action::Ended { .. }
+            | Action::IsOneOfMany { .. }
             | Action::Stalled { .. }
             | Action::HeldDocument { .. }
             | Action::Stored { .. }

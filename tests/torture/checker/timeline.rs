@@ -134,6 +134,7 @@ impl<'a> Timeline<'a> {
                     self.went_by(reading, *call_id, view, replicas);
                 }
             }
+            Action::IsOneOfMany { call_id } => self.mark_one_of_many(*call_id),
             Action::Abandoned { call_id } => {
                 self.answered(*call_id, at, Answer::Abandoned);
             }
@@ -203,6 +204,7 @@ impl<'a> Timeline<'a> {
             asked: record.at,
             ttl,
             wait,
+            is_one_of_many: false,
             answer: Answer::None,
             met_a_hold: false,
             done: Time::MAX,
@@ -216,6 +218,12 @@ impl<'a> Timeline<'a> {
             lost: None,
             killed_at: None,
         });
+    }
+
+    fn mark_one_of_many(&mut self, call_id: CallId) {
+        if let Some(call) = self.call(call_id) {
+            call.is_one_of_many = true;
+        }
     }
 
     fn call(&mut self, call_id: CallId) -> Option<&mut Call> {

@@ -1,6 +1,6 @@
 //! How long calls take, and how long a key is idle between two holders.
 
-use crate::checker::entities::Answer;
+use crate::checker::entities::{Answer, Call};
 use crate::checker::report::{Figures, show};
 use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
@@ -14,6 +14,9 @@ const BEGUN: Time = 10 * MS;
 
 /// The longest time of a single attempt: the longest wait for a node.
 const ATTEMPT: Time = SECOND;
+
+/// The time that `Acquire::wait` promises the first attempt, even if the wait is shorter.
+const FIRST_ATTEMPT: Time = 50 * MS;
 
 /// The reported durations.
 #[derive(Debug, Default)]
@@ -37,13 +40,12 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
         if is_killed {
             continue;
         }
-        let patience = if call.wait == 0 { ATTEMPT } else { call.wait };
         // A pause right after the record may have held the call itself back.
         let worker = timeline.workers.get(&call.by);
         let begun = worker.map_or(call.asked, |worker| {
             worker.away.end(call.asked, call.asked + BEGUN)
         });
-        let over = timeline.running(call.by, begun.saturating_add(patience), done);
+        let over = timeline.running(call.by, begun.saturating_add(promised_time(call)), done);
         let is_answered = call.answer != Answer::None;
         if is_answered {
             verdicts.examined(Claim::Deadlines, 1);
@@ -71,6 +73,16 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
         late,
         released,
         lapsed,
+    }
+}
+
+/// Returns how long the documentation allows the call to take.
+fn promised_time(call: &Call) -> Time {
+    match call.wait {
+        0 => ATTEMPT,
+        // Each key gets a full attempt, even if its turn comes after the wait.
+        wait if call.is_one_of_many => wait.saturating_add(ATTEMPT),
+        wait => wait.max(FIRST_ATTEMPT),
     }
 }
 

@@ -270,6 +270,14 @@ fn a_call_that_comes_back_late_is_detected() {
     assert_eq!(broken(&records(500, 1601)), [Claim::Deadlines]);
     assert_eq!(broken(&records(0, 2100)), []);
     assert_eq!(broken(&records(0, 2101)), [Claim::Deadlines]);
+    assert_eq!(broken(&records(10, 1150)), []);
+    assert_eq!(broken(&records(10, 1151)), [Claim::Deadlines]);
+    let many = [call_record(1000, a, Action::IsOneOfMany { call_id: a })];
+    assert_eq!(broken(&with(&records(500, 2600), &many)), []);
+    assert_eq!(
+        broken(&with(&records(500, 2601), &many)),
+        [Claim::Deadlines]
+    );
     let stall = [stalled(1400, 1501, 1), stalled(1500, 1502, 1)];
     assert_eq!(broken(&with(&records(500, 1602), &stall)), []);
     let worker = 1;
