@@ -134,12 +134,14 @@ fn a_change_to_a_default_asks_for_no_setting_that_the_urls_lack() {
     let url = format!("{url}?ttl=1s&max_ttl=1s");
     let init = format!("{url}&view_lease=1s&on_data_loss=continue");
     testbed.both(&["--nodes", &init, "init", "--now"], 0);
-    let plan = ["plan", "on-data-loss", "wait", "--out", "plan.json"];
+    let file = testbed.file().with_file_name("plan.json");
+    let file = file.to_str().unwrap();
+    let plan = ["plan", "on-data-loss", "wait", "--out", file];
     assert_eq!(
         testbed.run(&[&["--nodes", &url], &plan[..]].concat()).code,
         0
     );
-    let run = testbed.run(&["--nodes", &url, "apply", "plan.json"]);
+    let run = testbed.run(&["--nodes", &url, "apply", file]);
     assert!(run.code == 0 && !run.stdout.contains("next:"), "{run:?}");
 }
 
