@@ -91,8 +91,9 @@ stage_instructions() { scripts/instructions.sh; }
 
 stage_simulation() { SIMULATION_SEEDS=5000 cargo test --release --package ringlock-proto --test simulation; }
 
+# Durable servers sync every write, which a busy disk can delay beyond the node timeout.
 stage_recovery() {
-  TORTURE_RECOVERY_SEEDS=0..200 test_matching --all-features --test torture -- --exact --nocapture recovery
+  TMPDIR=/dev/shm TORTURE_RECOVERY_SEEDS=0..200 test_matching --all-features --test torture -- --exact --nocapture recovery
 }
 
 stage_torture() {

@@ -1,4 +1,4 @@
-//! Measures the guide's table of what ordinary events cost.
+//! Checks that ordinary events pause keys for no longer than the guide says.
 
 use std::time::{Duration, Instant};
 
@@ -17,13 +17,15 @@ const SETTINGS: [(&str, &str); 2] = [
 ];
 const LEASES: usize = 12;
 const PROBED_KEYS: usize = 30;
+const DOWNTIME: Duration = Duration::from_secs(2);
+const FREEZE: Duration = Duration::from_secs(20);
 const DURATION: Duration = Duration::from_secs(65);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Event {
-    /// This many servers crash, and start empty after 2 s.
+    /// This many servers crash, and start empty after [`DOWNTIME`].
     Crash(usize),
-    /// One server answers nothing for 20 s.
+    /// One server answers nothing for [`FREEZE`].
     Freeze,
     /// The address moves to a promoted replica, and the old primary keeps running.
     Failover,
@@ -51,7 +53,7 @@ async fn pause_of(router: &Router, key: String) -> Duration {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) -> String {
+async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) -> (String, bool) {
     let start = |_| RedisServer::start_on_tcp(&["--repl-diskless-sync-delay", "0"]);
     let (mut servers, ports): (Vec<_>, Vec<_>) = (0..nodes).map(start).unzip();
     let mut urls: Vec<_> = ports
@@ -86,11 +88,11 @@ async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) ->
             target.set(format!("127.0.0.1:{port}"));
         } else if let Event::Crash(count) = event {
             servers[..count].iter_mut().for_each(RedisServer::kill);
-            std::thread::sleep(ms(2_000));
+            std::thread::sleep(DOWNTIME);
             servers[..count].iter_mut().for_each(RedisServer::spawn);
         } else {
             servers[0].freeze();
-            std::thread::sleep(ms(20_000));
+            std::thread::sleep(FREEZE);
             servers[0].thaw();
         }
         (servers, standby)
@@ -102,9 +104,30 @@ async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) ->
     drop(cause.await.unwrap());
     let affected = pauses.iter().filter(|it| !it.is_zero()).count();
     let longest = pauses.iter().max().unwrap();
-    format!(
-        "{longest:.1?}, {affected} of {PROBED_KEYS} keys, {lost} of {LEASES} leases ({reason:?})"
-    )
+    let bound = longest_pause(&routers[0], event);
+    let row = format!(
+        "{longest:.1?} (of {bound:.1?}), {affected} of {PROBED_KEYS} keys, {lost} of {LEASES} leases ({reason:?})"
+    );
+    (row, *longest <= bound)
+}
+
+/// Returns how long the guide allows `event` to pause a key.
+fn longest_pause(router: &Router, event: Event) -> Duration {
+    /// The interval between two probes, and the longest time that a probe waits for its node.
+    const RESOLUTION: Duration = Duration::from_millis(1_500);
+
+    let view = router.view();
+    // A router checks the servers three times in a `view_lease`.
+    let quarantine = (view.max_ttl() + view.view_lease()) * 11 / 10 + view.view_lease() / 3;
+    let has_quorum = view.topology().replicas > 1;
+    RESOLUTION
+        + match event {
+            Event::Crash(1) | Event::Freeze | Event::Failover if has_quorum => Duration::ZERO,
+            Event::Crash(_) => DOWNTIME + quarantine,
+            // Requests that the server executes as it thaws can block a key for one more TTL.
+            Event::Freeze => FREEZE + view.max_ttl() * 11 / 10,
+            Event::Failover => quarantine,
+        }
 }
 
 #[test]
@@ -120,8 +143,9 @@ fn ordinary_events() {
         std::thread::scope(|scope| {
             for &(nodes, replicas, event) in &cases {
                 scope.spawn(move || {
-                    let result = measure(nodes, replicas, event, settings);
+                    let (result, is_in_time) = measure(nodes, replicas, event, settings);
                     println!("{replicas} of {nodes} nodes, {event:?}, {name}: {result}");
+                    assert!(is_in_time, "{result}");
                 });
             }
         });

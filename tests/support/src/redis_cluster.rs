@@ -190,8 +190,12 @@ impl RedisCluster {
             self.move_keys(from, to, &names);
         }
         between();
-        for index in [to, from] {
-            ask::<()>(self.server(index), &["SETSLOT", &slot, "NODE", &target]);
+        ask::<()>(self.server(to), &["SETSLOT", &slot, "NODE", &target]);
+        let mut assign = cmd("CLUSTER");
+        assign.arg(&["SETSLOT", &slot, "NODE", &target]);
+        if let Err(error) = assign.exec(&mut self.server(from).client()) {
+            let names: Vec<String> = ask(self.server(from), &["GETKEYSINSLOT", &slot, "100"]);
+            panic!("the source kept the slot: {error}; keys that have come back: {names:?}");
         }
     }
 
