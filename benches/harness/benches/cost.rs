@@ -16,6 +16,10 @@ use ringlock_bench::cost::{self, Call};
 use ringlock_bench::servers::Server;
 use tokio::runtime::Builder;
 
+/// A local server answers within this time, plus [`TIME_PER_REQUEST`] for each request.
+const ANSWER_TIME: Duration = Duration::from_millis(1);
+const TIME_PER_REQUEST: Duration = Duration::from_micros(20);
+
 #[derive(Parser)]
 struct Options {
     /// The call to repeat.
@@ -24,6 +28,9 @@ struct Options {
     /// Worker threads; 0 for a single-threaded runtime.
     #[arg(long, default_value = "0")]
     workers: usize,
+    /// Form the same batches in every run: use one thread, and read replies only when all have arrived.
+    #[arg(long, conflicts_with = "workers")]
+    fixed_batches: bool,
     /// Lease retention in seconds.
     #[arg(long, default_value = "0")]
     retain: f64,
@@ -46,7 +53,13 @@ struct Options {
 
 fn main() -> Result<(), Fault> {
     let options = Options::parse();
+    let requests = u32::try_from(options.tasks * options.replicas)?;
     let runtime = match options.workers {
+        0 if options.fixed_batches => Builder::new_current_thread()
+            .event_interval(u32::MAX)
+            .on_thread_park(move || std::thread::sleep(ANSWER_TIME + requests * TIME_PER_REQUEST))
+            .enable_all()
+            .build()?,
         0 => Builder::new_current_thread().enable_all().build()?,
         workers => Builder::new_multi_thread()
             .worker_threads(workers)
@@ -68,7 +81,13 @@ async fn measure(options: Options) -> Result<(), Fault> {
         .pairs
         .unwrap_or(if options.bench { 1000 } else { 5 });
     let retain = Duration::try_from_secs_f64(options.retain)?;
-    let (servers, router) = cost::start_retaining(nodes, replicas, retain).await?;
+    let (servers, router) = cost::start_with(nodes, replicas, |mut builder| {
+        if options.fixed_batches {
+            builder = builder.on_current_runtime();
+        }
+        builder.retain(retain)
+    })
+    .await?;
     let begin = Instant::now();
     cost::repeat(call, &router, &servers[0], tasks, times).await?;
     let calls = tasks * times;

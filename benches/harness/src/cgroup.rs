@@ -111,7 +111,7 @@ impl Cgroups {
             }
         }
         // Fails on a kernel without CPU bandwidth control.
-        cgroups.lift_limit()?;
+        cgroups.lift_limit(cgroups.groups.len())?;
         for (group, id) in cgroups.groups.iter().zip(processes) {
             write(&group.join("cgroup.procs"), &id.to_string())?;
         }
@@ -133,11 +133,14 @@ impl Cgroups {
         }
     }
 
-    pub(crate) fn lift_limit(&self) -> Result<(), Fault> {
-        match self.version {
-            Version::V1 => self.set("cpu.cfs_quota_us", "-1"),
-            Version::V2 => self.set("cpu.max", "max"),
-        }
+    /// Lifts the limit of the first `count` cgroups.
+    pub(crate) fn lift_limit(&self, count: usize) -> Result<(), Fault> {
+        let (file, value) = match self.version {
+            Version::V1 => ("cpu.cfs_quota_us", "-1"),
+            Version::V2 => ("cpu.max", "max"),
+        };
+        let mut groups = self.groups.iter().take(count);
+        groups.try_for_each(|group| write(&group.join(file), value))
     }
 
     /// Returns the counters of each cgroup, in the order of the processes.

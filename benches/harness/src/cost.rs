@@ -1,9 +1,13 @@
 //! Minimal loops of one call, for counting instructions and allocations.
 
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock::redis::Fenced as _;
-use ringlock::{Fence, Router};
+use ringlock::{Fence, Guard, Router, RouterBuilder};
+use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
 use crate::servers::Server;
@@ -26,10 +30,21 @@ pub async fn start_retaining(
     replicas: usize,
     retain: Duration,
 ) -> Result<(Vec<Server>, Router), Fault> {
+    start_with(nodes, replicas, |builder| builder.retain(retain)).await
+}
+
+/// Like [`start`], with the settings that `change` applies.
+///
+/// # Errors
+/// See [`start`].
+pub async fn start_with(
+    nodes: usize,
+    replicas: usize,
+    change: impl FnOnce(RouterBuilder) -> RouterBuilder,
+) -> Result<(Vec<Server>, Router), Fault> {
     let servers = Server::start_all(nodes)?;
     let builder = cluster::builder(servers.iter().map(Server::socket_url));
-    let builder = builder.replicas(replicas).retain(retain);
-    Ok((servers, builder.connect().await?))
+    Ok((servers, change(builder.replicas(replicas)).connect().await?))
 }
 
 /// The call whose cost is counted.
@@ -45,7 +60,34 @@ pub enum Call {
     Fenced,
 }
 
-/// Runs `tasks` tasks that each make `call` on their own key `times` times. Fenced writes go to `server`.
+/// Makes tasks send each request together, so that every round forms the same batches.
+struct Lockstep {
+    barrier: Barrier,
+    server: UnixStream,
+}
+
+impl Lockstep {
+    async fn next_request(&self) {
+        self.barrier.wait().await;
+    }
+
+    async fn next_round(&self) -> io::Result<()> {
+        if self.barrier.wait().await.is_leader() {
+            self.mark_round()?;
+        }
+        Ok(())
+    }
+
+    /// `scripts/instructions.sh` reads its counter at this function, or at the server's ECHO.
+    #[inline(never)]
+    fn mark_round(&self) -> io::Result<()> {
+        const REPLY: &[u8] = b"$1\r\n.\r\n";
+        (&self.server).write_all(b"ECHO .\r\n")?;
+        (&self.server).read_exact(&mut [0; REPLY.len()])
+    }
+}
+
+/// Runs `tasks` tasks that each make `call` on their own key, in `times` rounds. Fenced writes go to `server`.
 ///
 /// # Errors
 /// Returns the first error of any task.
@@ -56,23 +98,43 @@ pub async fn repeat(
     tasks: usize,
     times: usize,
 ) -> Result<(), Fault> {
+    let together = Arc::new(Lockstep {
+        barrier: Barrier::new(tasks),
+        server: UnixStream::connect(server.socket())?,
+    });
+    let client = (router.clone(), Arc::clone(&together));
     match call {
-        Call::Acquire => pairs(router, tasks, times).await,
-        Call::Scope => {
-            on_each_key(router, tasks, |router, key| async move {
+        Call::Acquire => {
+            on_each_key(&client, tasks, |(router, together), key| async move {
                 for _ in 0..times {
-                    router
-                        .scope(&key, async |_| Ok::<(), ringlock::Error>(()))
-                        .await?;
+                    together.next_round().await?;
+                    let guard = router.acquire(&key).await?;
+                    together.next_request().await;
+                    guard.release().await?;
+                }
+                Ok(())
+            })
+            .await
+        }
+        Call::Scope => {
+            on_each_key(&client, tasks, |(router, together), key| async move {
+                for _ in 0..times {
+                    together.next_round().await?;
+                    let work = async |_: &Guard| {
+                        together.next_request().await;
+                        Ok::<_, ringlock::Error>(())
+                    };
+                    router.scope(&key, work).await?;
                 }
                 Ok(())
             })
             .await
         }
         Call::Extend => {
-            on_each_key(router, tasks, |router, key| async move {
+            on_each_key(&client, tasks, |(router, together), key| async move {
                 let guard = router.acquire(&key).await?;
                 for _ in 0..times {
+                    together.next_round().await?;
                     guard.extend().await?;
                 }
                 guard.release().await?;
@@ -80,26 +142,35 @@ pub async fn repeat(
             })
             .await
         }
-        Call::Fenced => {
-            let patient = redis::AsyncConnectionConfig::new().set_response_timeout(None);
-            let data = redis::Client::open(server.socket_url())?
-                .get_multiplexed_async_connection_with_config(&patient)
-                .await?;
-            on_each_key(&data, tasks, |mut data, key| async move {
-                let (key, count) = (format!("{{{key}}}"), format!("{{{key}}}:count"));
-                let mut write = redis::pipe();
-                write.set(&key, "paid").incr(count, 1);
-                for _ in 0..times {
-                    write
-                        .fenced(key.as_str(), Fence::try_from(1_u64)?)
-                        .query_async::<()>(&mut data)
-                        .await?;
-                }
-                Ok(())
-            })
-            .await
-        }
+        Call::Fenced => write_fenced(server, together, tasks, times).await,
     }
+}
+
+async fn write_fenced(
+    server: &Server,
+    together: Arc<Lockstep>,
+    tasks: usize,
+    times: usize,
+) -> Result<(), Fault> {
+    let patient = redis::AsyncConnectionConfig::new().set_response_timeout(None);
+    let data = redis::Client::open(server.socket_url())?
+        .get_multiplexed_async_connection_with_config(&patient)
+        .await?;
+    let client = (data, together);
+    on_each_key(&client, tasks, |(mut data, together), key| async move {
+        let (key, count) = (format!("{{{key}}}"), format!("{{{key}}}:count"));
+        let mut write = redis::pipe();
+        write.set(&key, "paid").incr(count, 1);
+        for _ in 0..times {
+            together.next_round().await?;
+            write
+                .fenced(key.as_str(), Fence::try_from(1_u64)?)
+                .query_async::<()>(&mut data)
+                .await?;
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Runs `tasks` tasks that each lock and release their own key `pairs` times.

@@ -291,7 +291,8 @@ pub(crate) async fn compete(
             } = &entry.about;
             let tasks = entry.load.tasks;
             progress.set_message(format!(
-                "{scene}: {contender}, {tasks} tasks; {seconds_left:.0} s or more left in this step"
+                "{scene}: {contender}, {}; {seconds_left:.0} s or more left in this step",
+                tasks_of(tasks)
             ));
             seconds_left -= length(entry);
             let name = format!("{scene}, {contender}");
@@ -316,4 +317,11 @@ pub(crate) async fn compete(
 /// The entry with the highest median throughput.
 pub(crate) fn best<'e>(entries: impl Iterator<Item = &'e Entry>) -> Option<&'e Entry> {
     entries.max_by(|a, b| median(&a.throughput()).total_cmp(&median(&b.throughput())))
+}
+
+pub(crate) fn tasks_of(tasks: usize) -> String {
+    match tasks {
+        1 => "1 task".into(),
+        tasks => format!("{tasks} tasks"),
+    }
 }

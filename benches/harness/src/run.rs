@@ -153,10 +153,3 @@ pub(crate) fn mode_name(replicas: usize) -> String {
         replicas => format!("ringlock quorum of {replicas}"),
     }
 }
-
-pub(crate) fn tasks_of(tasks: usize) -> String {
-    match tasks {
-        1 => "1 task".into(),
-        tasks => format!("{tasks} tasks"),
-    }
-}

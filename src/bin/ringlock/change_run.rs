@@ -160,7 +160,8 @@ fn implied_by_urls(config: &Config, before: &View, after: &Topology) -> Result<T
         .iter()
         .filter(|it| !has(before, it) && listed.contains(&it.address));
     implied.nodes.extend(added.cloned());
-    let own = config.layout();
+    // A setting that the URLs lack has its default. `config` has adopted the cluster's value instead.
+    let own = Config::default().layout();
     if before.replicas != after.replicas {
         implied.replicas = own.replicas;
     }

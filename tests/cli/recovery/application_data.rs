@@ -11,7 +11,7 @@ use crate::support::testbed::{SHORT, Testbed, until};
 
 const WAIT: &str = "wait for the promotion of a replica of a,";
 const START: &str = "unless it has a replica, start a with whatever data is left";
-const FAIL_OVER: &str = "with a replica, fail over instead";
+const PROMOTE: &str = "with a replica, promote that instead";
 
 fn has_data(server: &RedisServer, key: &str) -> bool {
     redis::Cmd::exists(key)
@@ -78,7 +78,7 @@ fn a_replica_is_promoted() {
         let address = Proxy::virtual_ip(target.clone(), Mode::Pass).unwrap();
         let testbed = cluster(address.url(), nodes);
         primary.kill();
-        assert_advises(&testbed, FAIL_OVER);
+        assert_advises(&testbed, PROMOTE);
         run(&replica, &["REPLICAOF", "NO", "ONE"]);
         target.set(format!("127.0.0.1:{next_port}"));
         assert_recovers(&testbed, &replica, "balance");

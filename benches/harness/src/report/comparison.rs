@@ -74,12 +74,19 @@ impl Comparison {
 
     /// Says who is ahead, or else how to read the figure.
     pub(crate) fn reading(&self) -> String {
-        let (Some([own, other]), Some(figure)) = (&self.sides, self.figure) else {
+        let Some(figure) = self.figure else {
+            return "no result".into();
+        };
+        let Some([own, other]) = &self.sides else {
             return format!("{} is better", self.better);
         };
-        let (low, high) = self
-            .interval
-            .map_or((figure, figure), |it| (it.low, it.high));
+        // A single round shows only a large lead.
+        let guess = (
+            figure * (1.0 - MAX_DEVIATION),
+            figure * (1.0 + MAX_DEVIATION),
+        );
+        let (low, high) = self.interval.map_or(guess, |it| (it.low, it.high));
+        let [low, high] = [low, high].map(|end| (end * 100.0).round() / 100.0);
         if (low.min(figure)..=high.max(figure)).contains(&1.0) {
             "no clear lead".into()
         } else if (figure > 1.0) == (self.better == "higher") {
@@ -131,7 +138,9 @@ mod tests {
         assert_eq!(readings(&[1.4, 1.47, 1.5]), ["a is ahead", "b is ahead"]);
         assert_eq!(readings(&[0.5]), ["b is ahead", "a is ahead"]);
         assert_eq!(readings(&[0.9, 1.1, 1.2]), ["no clear lead"; 2]);
-        assert_eq!(readings(&[]), ["higher is better", "lower is better"]);
+        assert_eq!(readings(&[]), ["no result"; 2]);
+        assert_eq!(readings(&[1.01]), ["no clear lead"; 2]);
+        assert_eq!(readings(&[1.002, 1.02, 1.1]), ["no clear lead"; 2]);
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub(crate) struct Point {
     pub(crate) replicas: usize,
     /// The largest share of the keys that one node serves. Its inverse bounds the speedup.
     pub(crate) busiest_share: f64,
-    /// The median of `rounds`.
+    /// The median of `rounds`: the speedup within each turn, times the rate of one node.
     pub(crate) pairs_per_s: f64,
     pub(crate) rounds: Vec<f64>,
     pub(crate) failures: u64,
@@ -61,6 +61,8 @@ pub(crate) struct Bottleneck {
     throttled_share: f64,
     quota_used: f64,
     unlimited_gain: f64,
+    /// Like `quota_used`, for the one-node clusters that the point is compared with.
+    reference_quota_used: Option<f64>,
     is_server_bound: bool,
 }
 
@@ -70,10 +72,18 @@ impl Bottleneck {
             throttled_share,
             quota_used,
             unlimited_gain,
+            reference_quota_used: None,
             is_server_bound: throttled_share >= MIN_THROTTLED_SHARE
                 && (quota_used - 1.0).abs() <= TOLERANCE
                 && unlimited_gain >= MIN_UNLIMITED_GAIN,
         }
+    }
+
+    /// Adds how busy the reference was. An idle one would inflate the speedup.
+    pub(crate) fn with_reference(mut self, quota_used: f64) -> Self {
+        self.reference_quota_used = Some(quota_used);
+        self.is_server_bound &= (quota_used - 1.0).abs() <= TOLERANCE;
+        self
     }
 }
 
@@ -85,7 +95,7 @@ impl Point {
         } else if self.pairs_per_s == 0.0 {
             Some("no data")
         } else if self.bottleneck.is_some_and(|check| !check.is_server_bound) {
-            Some("not server-bound")
+            Some("the servers were not the bottleneck")
         } else {
             None
         }
@@ -137,7 +147,7 @@ impl Scale {
                     point.busiest_share.recip(),
                     TOLERANCE * 100.0
                 ),
-            ).with_figure(point.pairs_per_s / baseline.pairs_per_s),
+            ).with_figure(point.pairs_per_s / baseline.pairs_per_s).between(format!("the cluster of {}", point.nodes), "one node"),
             Some(defect) => Comparison::higher_is_better(what, Vec::new(), defect),
         }
     }
@@ -163,7 +173,7 @@ impl Scale {
         match self.method {
             Method::Measured => {
                 format!(
-                    "Measured with each server limited to {percent}% of a CPU core. Bars are intervals."
+                    "Each server has {percent}% of a CPU core. Rates are corrected for changes in the machine's speed."
                 )
             }
             Method::Derived => format!(
@@ -197,7 +207,7 @@ impl Scale {
     pub(super) fn table(&self) -> Table {
         let row = |point: &Point| {
             let (speedup, check) = (self.speedup(point), point.bottleneck);
-            let valid = check.map_or("derived", |_| "server-bound");
+            let valid = check.map_or("derived", |_| "valid");
             Row::new([
                 point.mode(),
                 point.nodes.to_string(),
@@ -216,7 +226,7 @@ impl Scale {
         };
         Table {
             title: self.title().into(),
-            header: "mode, nodes, locks/s, against one node (higher is better), interval, bound, quota used, without the limit, check",
+            header: "mode, nodes, locks/s, against one node (higher is better), interval, at most, CPU quota used, without the quota, check",
             left: 1,
             rows: self.points.iter().map(row).collect(),
         }
@@ -256,7 +266,8 @@ mod tests {
 
     #[test]
     fn an_invalid_point_or_baseline_has_no_speedup() {
-        let defects: [fn(&mut Point); 5] = [
+        let defects: [fn(&mut Point); 6] = [
+            |point| point.bottleneck = Some(Bottleneck::new(0.95, 1.0, 3.0).with_reference(0.8)),
             |point| point.bottleneck = Some(Bottleneck::new(0.5, 1.0, 3.0)),
             |point| point.bottleneck = Some(Bottleneck::new(0.95, 1.5, 3.0)),
             |point| point.bottleneck = Some(Bottleneck::new(0.95, 1.0, 1.05)),

@@ -190,7 +190,7 @@ async fn compare(run: &mut Run<'_>, pattern: Pattern) -> Result<(), Fault> {
         ),
         ratios(&kept.throughput(), &plain.throughput()),
         format!("{:.0} locks/s retained", median(&kept.throughput())),
-    ));
+    ).between("retention", "no retention"));
     Ok(())
 }
 
@@ -219,11 +219,14 @@ async fn local(run: &mut Run<'_>) -> Result<(), Fault> {
         own.push(pair_time(&all[0], keys.len()).await?);
         its.push(pair_time(&mutexes, keys.len()).await?);
     }
-    run.compare(Comparison::lower_is_better(
-        "a pair without a request, against a tokio Mutex from a sharded map",
-        ratios(&own, &its),
-        format!("{:.0} ns against {:.0} ns", median(&own), median(&its)),
-    ));
+    run.compare(
+        Comparison::lower_is_better(
+            "a lock and release without a request, against a tokio Mutex from a sharded map",
+            ratios(&own, &its),
+            format!("{:.0} ns against {:.0} ns", median(&own), median(&its)),
+        )
+        .between("ringlock", "the Mutex"),
+    );
     Ok(())
 }
 

@@ -18,8 +18,9 @@ use crate::rounds::{Entry, MeasurementId};
 use crate::run::Run;
 use crate::statistics::{median, ratios};
 
-const LONE: &str = "a lone caller";
+const LONE: &str = "a lone caller, through a proxy with a round trip of 0.5 ms";
 const ROUND_TRIP: Duration = Duration::from_micros(500);
+const MAX_ROUND_TRIP_ERROR: f64 = 0.25;
 
 /// The time in which the proxy's delay is tried out, once for each correction.
 const TRIAL: Duration = Duration::from_millis(200);
@@ -37,9 +38,9 @@ pub(crate) async fn lone(run: &mut Run<'_>) -> Result<(), Fault> {
     let site = Site::together(deployment, run.stage.key_space("rslock-lone"));
     let contenders = [
         ("ringlock", threads),
-        ("on_current_runtime", no_threads),
+        ("ringlock without its threads", no_threads),
         (RSLOCK.name, (RSLOCK.make)(site).await?),
-        ("PING", Arc::new(ping(&proxy)?)),
+        ("a bare PING", Arc::new(ping(&proxy)?)),
     ];
     let mut entries = Vec::new();
     for (name, contender) in contenders {
@@ -48,11 +49,17 @@ pub(crate) async fn lone(run: &mut Run<'_>) -> Result<(), Fault> {
     }
     run.compete(run.plan, &mut entries).await?;
     let wait = |entry: &Entry| entry.series(|round| round.acquire_p50_us);
+    let ping = median(&wait(&entries[3]));
+    if (ping / ROUND_TRIP.as_micros() as f64 - 1.0).abs() > MAX_ROUND_TRIP_ERROR {
+        run.note(format!(
+            "lone: the round trip was {ping:.0} µs instead of {ROUND_TRIP:?}. Use a nearby server and an idle machine."
+        ));
+    }
     for pair in [[0, 2], [1, 2], [0, 1]] {
         let [own, other] = pair.map(|index| &entries[index]);
         let (name, other_name) = (&own.about.contender, &other.about.contender);
         let what = format!("median wait of a lone caller, {name} against {other_name}");
-        let note = format!("a PING takes {:.0} µs", median(&wait(&entries[3])));
+        let note = format!("a PING takes {ping:.0} µs");
         let comparison = Comparison::lower_is_better(what, ratios(&wait(own), &wait(other)), note);
         run.compare(comparison.between(name, other_name));
     }

@@ -14,8 +14,8 @@ use crate::peers::Site;
 use crate::report::comparison::Comparison;
 use crate::report::overview::{FIXED_RATE, FULL_SPEED};
 use crate::resources::raise_open_file_limit;
-use crate::rounds::{Entry, Figure, MeasurementId, Plan};
-use crate::run::{Run, mode_name, tasks_of};
+use crate::rounds::{Entry, Figure, MeasurementId, Plan, tasks_of};
+use crate::run::{Run, mode_name};
 use crate::statistics::{median, ratios};
 use crate::steady;
 

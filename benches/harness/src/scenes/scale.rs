@@ -151,10 +151,8 @@ async fn measure(
     for (entry, (cluster, size, share)) in entries.iter().zip(clusters) {
         // If a turn without the limit is no faster, the limit was not the bottleneck.
         let before = cluster.faults();
-        let unlimited = cluster
-            .contender
-            .turn(&Load::closed(entry.load.tasks, run.plan.span / 2))
-            .await?;
+        let load = Load::closed(entry.load.tasks, run.plan.span / 2);
+        let unlimited = cluster.unlimited_turn(&load).await?;
         run.report.faults.add(&cluster.faults().since(&before));
         let gain = unlimited.pairs_per_second() / median(&entry.throughput());
         let usage = cluster.usage.lock();
@@ -185,6 +183,7 @@ fn bottleneck(usage: &[Usage], unlimited_gain: f64) -> Bottleneck {
         typical(|turn| turn.quota_used),
         unlimited_gain,
     )
+    .with_reference(typical(|turn| turn.reference_quota_used))
 }
 
 async fn reference(run: &Run<'_>, limited: &LimitedServers) -> Result<Arc<Reference>, Fault> {

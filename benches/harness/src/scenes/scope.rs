@@ -6,8 +6,8 @@ use crate::Fault;
 use crate::contenders::routed::Guarded;
 use crate::load::Checked;
 use crate::report::comparison::Comparison;
-use crate::rounds::{Entry, MeasurementId};
-use crate::run::{Run, tasks_of};
+use crate::rounds::{Entry, MeasurementId, tasks_of};
+use crate::run::Run;
 use crate::statistics::ratios;
 
 const SCOPE: &str = "scope and acquire";
@@ -23,11 +23,14 @@ pub(crate) async fn scope(run: &mut Run<'_>) -> Result<(), Fault> {
         ];
         run.compete(run.plan, &mut entries).await?;
         let cpu = |entry: &Entry| entry.series(|round| round.client_us_per_pair);
-        run.compare(Comparison::lower_is_better(
-            format!("client CPU of scope, {}, against acquire", tasks_of(tasks)),
-            ratios(&cpu(&entries[0]), &cpu(&entries[1])),
-            "",
-        ));
+        run.compare(
+            Comparison::lower_is_better(
+                format!("client CPU of scope, {}, against acquire", tasks_of(tasks)),
+                ratios(&cpu(&entries[0]), &cpu(&entries[1])),
+                "",
+            )
+            .between("scope", "acquire"),
+        );
     }
     Ok(())
 }

@@ -9,8 +9,8 @@ use crate::contenders::routed::Routed;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Locker, ReleaseOutcome};
 use crate::report::comparison::Comparison;
-use crate::rounds::{Entry, MeasurementId};
-use crate::run::{Run, tasks_of};
+use crate::rounds::{Entry, MeasurementId, tasks_of};
+use crate::run::Run;
 use crate::statistics::{median, ratios};
 
 const SHARED: &str = "shared leases";
@@ -48,17 +48,20 @@ pub(crate) async fn shared(run: &mut Run<'_>) -> Result<(), Fault> {
             run.note(format!("{SHARED}, {tasks}: no ratio, because calls failed"));
             continue;
         }
-        run.compare(Comparison::lower_is_better(
-            format!(
-                "server CPU of a shared lease of a free key, {tasks}, against an exclusive one"
-            ),
-            ratios(&shared, &exclusive),
-            format!(
-                "{:.1} against {:.1} µs",
-                median(&shared),
-                median(&exclusive)
-            ),
-        ));
+        run.compare(
+            Comparison::lower_is_better(
+                format!(
+                    "server CPU of a shared lease of a free key, {tasks}, against an exclusive one"
+                ),
+                ratios(&shared, &exclusive),
+                format!(
+                    "{:.1} against {:.1} µs",
+                    median(&shared),
+                    median(&exclusive)
+                ),
+            )
+            .between("the shared lease", "the exclusive lease"),
+        );
     }
     Ok(())
 }

@@ -11,8 +11,8 @@ use crate::load::{Checked, Contender};
 use crate::peers::Site;
 use crate::report::comparison::Comparison;
 use crate::resources::memory;
-use crate::rounds::{Entry, MeasurementId, best};
-use crate::run::{Run, mode_name, tasks_of};
+use crate::rounds::{Entry, MeasurementId, best, tasks_of};
+use crate::run::{Run, mode_name};
 use crate::statistics::{median, ratios};
 
 const SKEW: &str = "skew";

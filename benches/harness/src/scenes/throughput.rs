@@ -10,8 +10,8 @@ use crate::contenders::routed::Routed;
 use crate::load::{Checked, Contender};
 use crate::peers::{Kind, Peer, Site};
 use crate::report::comparison::Comparison;
-use crate::rounds::{Entry, MeasurementId, best};
-use crate::run::{Run, tasks_of};
+use crate::rounds::{Entry, MeasurementId, best, tasks_of};
+use crate::run::Run;
 use crate::statistics::ratios;
 
 const ONE_NODE: &str = "one node";

@@ -38,12 +38,24 @@ impl LimitedServers {
             servers,
             cpu_share,
         };
-        limited.read(count)?;
+        limited.read()?;
         Ok(limited)
     }
 
-    /// Reads the first `count` servers. Asks the kernel, because a throttled server would answer INFO late.
-    fn read(&self, count: usize) -> Result<Reading, Fault> {
+    /// Limits all servers but the first `exempt` ones.
+    fn limit(&self, exempt: usize) -> Result<(), Fault> {
+        // The smallest quota gives the shortest period, and so the shortest stalls.
+        let period = MIN_QUOTA.div_f64(self.cpu_share);
+        self.cgroups.limit(MIN_QUOTA, period)?;
+        self.cgroups.lift_limit(exempt)
+    }
+
+    fn lift_limit(&self) -> Result<(), Fault> {
+        self.cgroups.lift_limit(self.servers.len())
+    }
+
+    /// Asks the kernel, because a throttled server would answer INFO late.
+    fn read(&self) -> Result<Reading, Fault> {
         let cpu_time = |server: &Server| -> Result<u64, Fault> {
             let file = format!("/proc/{}/schedstat", server.process_id()?);
             let text =
@@ -52,7 +64,7 @@ impl LimitedServers {
         };
         Ok((
             now(),
-            self.servers[..count]
+            self.servers
                 .iter()
                 .map(cpu_time)
                 .collect::<Result<_, _>>()?,
@@ -69,6 +81,8 @@ pub(super) struct Usage {
     pub(super) quota_used: f64,
     /// The pairs per second of one node of the [`Reference`] in the same time.
     pub(super) reference_rate: f64,
+    /// The CPU time of the reference's servers as a share of their quota.
+    pub(super) reference_quota_used: f64,
 }
 
 /// One-node clusters on the last of the servers, which show what one node can do during a turn.
@@ -90,26 +104,36 @@ pub(super) struct Limited {
 }
 
 impl Limited {
-    async fn run(&self, load: &Load) -> Result<Turn, Fault> {
-        let LimitedServers {
-            cgroups, cpu_share, ..
-        } = &*self.servers;
-        // The smallest quota gives the shortest period, and so the shortest stalls.
-        cgroups.limit(MIN_QUOTA, MIN_QUOTA.div_f64(*cpu_share))?;
-        let before = cgroups.throttling()?;
-        let mut readings = Vec::new();
+    /// Runs a turn of the contender, and one of the reference beside it.
+    async fn both(&self, load: &Load) -> Result<(Turn, Turn), Fault> {
         let reference_load = Load {
             tasks: self.reference.tasks,
             ..*load
         };
-        let mut running = pin!(async {
-            let reference = self.reference.contender.turn(&reference_load);
-            tokio::try_join!(self.contender.turn(load), reference)
-        });
+        let reference = self.reference.contender.turn(&reference_load);
+        tokio::try_join!(self.contender.turn(load), reference)
+    }
+
+    /// Runs a turn in which only the reference is limited, so that the client has the same other work.
+    pub(super) async fn unlimited_turn(&self, load: &Load) -> Result<Turn, Fault> {
+        self.servers.limit(self.nodes)?;
+        let (turn, _) = self.both(load).await?;
+        self.servers.lift_limit()?;
+        Ok(turn)
+    }
+
+    async fn run(&self, load: &Load) -> Result<Turn, Fault> {
+        let LimitedServers {
+            cgroups, cpu_share, ..
+        } = &*self.servers;
+        self.servers.limit(0)?;
+        let before = cgroups.throttling()?;
+        let mut readings = Vec::new();
+        let mut running = pin!(self.both(load));
         let (mut turn, reference) = loop {
             match tokio::time::timeout(load.span / READINGS, &mut running).await {
                 Ok(turns) => break turns?,
-                Err(_) => readings.push(self.servers.read(self.nodes)?),
+                Err(_) => readings.push(self.servers.read()?),
             }
         };
         turn.failures += reference.failures;
@@ -118,31 +142,32 @@ impl Limited {
         let own_share = turn.pairs() as f64 / (turn.pairs() + reference.pairs()).max(1) as f64;
         turn.cpu_time = turn.cpu_time.map(|time| time.mul_f64(own_share));
         let counters = cgroups.throttling()?.into_iter().zip(before);
-        cgroups.lift_limit()?;
+        self.servers.lift_limit()?;
         let shares = counters.map(|(after, before)| after.share_since(before));
+        let cores = align(&mut turn, readings);
+        let reference_nodes = self.reference.probes.len();
+        let reference_cores: f64 = cores.iter().rev().take(reference_nodes).sum();
         self.usage.lock().push(Usage {
             throttled_share: shares.take(self.nodes).fold(0.0, f64::max),
-            quota_used: align(&mut turn, readings) / cpu_share,
-            reference_rate: reference.pairs_per_second() / self.reference.probes.len() as f64,
+            quota_used: cores.into_iter().take(self.nodes).fold(0.0, f64::max) / cpu_share,
+            reference_rate: reference.pairs_per_second() / reference_nodes as f64,
+            reference_quota_used: reference_cores / reference_nodes as f64 / cpu_share,
         });
         Ok(turn)
     }
 }
 
 /// Narrows the measured part of `turn` to two readings, so that pairs and CPU time cover the same
-/// time. Returns the busiest server's share of a core in it.
-fn align(turn: &mut Turn, mut readings: Vec<Reading>) -> f64 {
+/// time. Returns each server's share of a core in it.
+fn align(turn: &mut Turn, mut readings: Vec<Reading>) -> Vec<f64> {
     let since_begin = |at: u64| Duration::from_nanos(at.saturating_sub(turn.begin));
     readings.retain(|(at, _)| turn.window.contains(&since_begin(*at)));
     let [(start, before), .., (end, after)] = &readings[..] else {
-        return 0.0;
+        return Vec::new();
     };
     turn.window = since_begin(*start)..since_begin(*end);
-    let used = after
-        .iter()
-        .zip(before)
-        .map(|(after, before)| after - before);
-    used.max().unwrap_or(0) as f64 / (end - start) as f64
+    let share = |(after, before): (&u64, &u64)| (after - before) as f64 / (end - start) as f64;
+    after.iter().zip(before).map(share).collect()
 }
 
 impl Contender for Limited {
