@@ -1,5 +1,5 @@
-//! Compatibility with the frozen recordings of version 0.1 in `recordings/`. The current code reads
-//! them, continues where 0.1 left off, and writes identical bytes.
+//! Compatibility with the frozen recordings of versions 0.1 and 0.2.2 in `recordings/`. The current code
+//! reads them, continues where those versions left off, and writes identical bytes.
 //!
 //! `RINGLOCK_RECORD=1` writes the recordings again. CONTRIBUTING.md states when that is
 //! permitted.
@@ -16,7 +16,7 @@ use ringlock::proto::membership::view::{Nonces, View};
 use ringlock::proto::node::message::{Ballot, FenceCounterId, Reply, Request, ViewId};
 use ringlock::{Change, Config, Error, Fence, Format, Init, NodeConfig, OnMismatch, Plan, Router};
 use ringlock_test_support::node::{DEADLINE_MARGIN, ask};
-use ringlock_test_support::{RedisServer, ms, pause_since};
+use ringlock_test_support::{RedisServer, ms, pause_since, wait_until};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -396,7 +396,11 @@ async fn state() {
 
 /// The servers of a cluster as 0.1 left it.
 fn rebuilt() -> Vec<RedisServer> {
-    let state: Value = serde_json::from_str(&recorded("state.json")).unwrap();
+    rebuilt_from("state.json")
+}
+
+fn rebuilt_from(recording: &str) -> Vec<RedisServer> {
+    let state: Value = serde_json::from_str(&recorded(recording)).unwrap();
     let server = |name: &&str| {
         let server = RedisServer::start();
         rebuild(&server, &state[*name]);
@@ -582,4 +586,28 @@ fn a_plan_of_a_later_version_is_reported_by_its_format_version() {
         error.contains("format version 5") && error.contains("make a new plan"),
         "{error}"
     );
+}
+
+/// Node c has failed over and restarted empty. The last process has stored its wait, and exited.
+#[tokio::test]
+async fn a_router_goes_on_where_0_2_2_left_off() {
+    let servers = rebuilt_from("state-0.2.2.json");
+    let router = connect(&servers).await.unwrap();
+    let view = router.view();
+    assert!(view.topology().failover() && view.out().contains("c"));
+    let guard = router.acquire("orders/42").await.unwrap();
+    assert!(guard.fence().epoch() >= view.id().epoch);
+    assert_ne!(&*router.route("orders/42").unwrap().owner, "c");
+    wait_until(Duration::from_secs(30), "node c is readmitted", || {
+        servers[2].client().exists("ringlock!id").unwrap()
+    });
+}
+
+#[test]
+fn a_plan_of_0_2_2_is_read_whole() {
+    let text = recorded("plan-0.2.2.json");
+    let plan = Plan::from_json(&text).unwrap();
+    assert!(plan.to.failover());
+    let json = |text: &str| serde_json::from_str::<Value>(text).unwrap();
+    assert_eq!(json(&plan.to_json()), json(&text));
 }

@@ -8,7 +8,7 @@ use ringlock::node::redis::{RedisNode, RedisOptions};
 use ringlock::{Config, Plan};
 use serde_json::Value;
 
-const REVISIONS: [&str; 2] = ["fe4fda7", "2914f88"];
+const REVISIONS: [&str; 3] = ["fe4fda7", "2914f88", "eeff82e2"];
 
 pub(crate) fn read(file: &str) -> String {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/released");

@@ -11,6 +11,7 @@
     reason = "a test panics where it fails"
 )]
 
+mod eeff82e2;
 mod fe4fda7;
 mod fe4fda7_nodes;
 mod files;

@@ -160,3 +160,8 @@ fn answers_are_as_fe4fda7_gave_them() {
 fn answers_are_as_2914f88_gave_them() {
     answers_as("2914f88");
 }
+
+#[test]
+fn answers_are_as_eeff82e2_gave_them() {
+    answers_as("eeff82e2");
+}
