@@ -5,8 +5,8 @@
 #   scripts/instructions.sh
 #
 # The tasks send their requests together, on one thread with their router, so every round forms the
-# same batches. The count is that of the median round, which leaves out the start-up and the work that
-# falls due by the clock. The benchmark `lone` measures what ringlock's threads add.
+# same batches. Work that falls due by the clock makes some rounds dearer, so the count is that of the
+# fifth cheapest of 41 rounds. The benchmark `lone` measures what ringlock's threads add.
 #
 # Each budget is 5 % above the count with Rust 1.95 and Redis 7.0 on x86-64.
 #
@@ -20,15 +20,15 @@ command -v valgrind >/dev/null || install_package valgrind valgrind valgrind val
 
 # side, call, nodes, replicas, tasks, the most instructions of a call
 budgets=(
-  "client acquire 1 1 1 99999"
-  "client acquire 1 1 16 99999"
-  "client acquire 1 1 512 99999"
-  "client acquire 5 5 256 99999"
-  "client scope 1 1 512 99999"
-  "client extend 1 1 512 99999"
-  "server acquire 1 1 64 99999"
-  "server extend 1 1 64 99999"
-  "server fenced 1 1 64 96000"
+  "client acquire 1 1 1 32500"
+  "client acquire 1 1 16 19050"
+  "client acquire 1 1 512 17250"
+  "client acquire 5 5 256 46500"
+  "client scope 1 1 512 17800"
+  "client extend 1 1 512 8500"
+  "server acquire 1 1 256 19100"
+  "server extend 1 1 256 14250"
+  "server fenced 1 1 64 95100"
 )
 
 export CARGO_TARGET_DIR=$PWD/target/instructions
@@ -52,9 +52,10 @@ SCRIPT
 chmod +x "$counted" "$counted-server"
 
 rounds=41
+rank=5
 
-# median_round SIDE ARGUMENT...: the instructions of the median round of one run of the bench.
-median_round() {
+# count_round SIDE ARGUMENT...: the instructions of one round, from one run of the bench.
+count_round() {
   local run=("$bench" --bench --fixed-batches --pairs $((rounds + 1)) "${@:2}")
   rm -f "$COUNTS"
   if [ "$1" = server ]; then
@@ -63,13 +64,13 @@ median_round() {
     "$counted" '*mark_round*' "${run[@]}" >/dev/null || return
   fi
   # The first total is the start-up.
-  sed -n 's/^totals: //p' "$COUNTS" | sed -n "2,$((rounds + 1))p" | sort -n | sed -n "$((rounds / 2 + 1))p"
+  sed -n 's/^totals: //p' "$COUNTS" | sed -n "2,$((rounds + 1))p" | sort -n | sed -n "${rank}p"
 }
 
 result=0
 for budget in "${budgets[@]}"; do
   read -r side call nodes replicas tasks most <<<"$budget"
-  round=$(median_round "$side" --call "$call" --nodes "$nodes" --replicas "$replicas" --tasks "$tasks")
+  round=$(count_round "$side" --call "$call" --nodes "$nodes" --replicas "$replicas" --tasks "$tasks")
   each=$((${round:-0} / tasks))
   printf '%s %-7s %s of %s nodes, %4s tasks: %6s instructions (of %s)\n' \
     "$side" "$call" "$replicas" "$nodes" "$tasks" "$each" "$most"

@@ -87,7 +87,7 @@ impl Lockstep {
     }
 }
 
-/// Runs `tasks` tasks that each make `call` on their own key, in `times` rounds. Fenced writes go to `server`.
+/// Runs `tasks` tasks that each make `call` on keys of their own, in `times` rounds. Fenced writes go to `server`.
 ///
 /// # Errors
 /// Returns the first error of any task.
@@ -106,7 +106,7 @@ pub async fn repeat(
     match call {
         Call::Acquire => {
             on_each_key(&client, tasks, |(router, together), key| async move {
-                for _ in 0..times {
+                for key in fresh_keys(&key, times) {
                     together.next_round().await?;
                     let guard = router.acquire(&key).await?;
                     together.next_request().await;
@@ -118,7 +118,7 @@ pub async fn repeat(
         }
         Call::Scope => {
             on_each_key(&client, tasks, |(router, together), key| async move {
-                for _ in 0..times {
+                for key in fresh_keys(&key, times) {
                     together.next_round().await?;
                     let work = async |_: &Guard| {
                         together.next_request().await;
@@ -144,6 +144,12 @@ pub async fn repeat(
         }
         Call::Fenced => write_fenced(server, together, tasks, times).await,
     }
+}
+
+/// Returns a key for each round. A router that keeps locking one key asks for its waiters at times that
+/// depend on the clock.
+fn fresh_keys(prefix: &str, rounds: usize) -> Vec<String> {
+    (0..rounds).map(|it| format!("{prefix}:{it:04}")).collect()
 }
 
 async fn write_fenced(
