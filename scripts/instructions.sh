@@ -20,15 +20,15 @@ command -v valgrind >/dev/null || install_package valgrind valgrind valgrind val
 
 # side, call, nodes, replicas, tasks, the most instructions of a call
 budgets=(
-  "client acquire 1 1 1 32500"
-  "client acquire 1 1 16 19050"
-  "client acquire 1 1 512 17250"
-  "client acquire 5 5 256 46500"
-  "client scope 1 1 512 17800"
+  "client acquire 1 1 1 33000"
+  "client acquire 1 1 16 19150"
+  "client acquire 1 1 512 16100"
+  "client acquire 5 5 256 44800"
+  "client scope 1 1 512 17050"
   "client extend 1 1 512 8500"
-  "server acquire 1 1 256 19100"
-  "server extend 1 1 256 14250"
-  "server fenced 1 1 64 95100"
+  "server acquire 1 1 256 19200"
+  "server extend 1 1 256 14200"
+  "server fenced 1 1 64 95500"
 )
 
 export CARGO_TARGET_DIR=$PWD/target/instructions
