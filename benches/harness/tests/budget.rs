@@ -31,6 +31,9 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const WARM_UP: usize = 20;
 const COUNTED: usize = 60;
 
+/// The fewest pairs of all tasks together. In fewer, one check that falls due by the clock would decide.
+const MIN_COUNTED_IN_ALL: usize = 4_000;
+
 /// The most allocations and bytes of one pair.
 struct Budget {
     nodes: usize,
@@ -272,10 +275,11 @@ async fn measure(budget: &Budget) -> (f64, f64) {
     let started = cost::start(budget.nodes, budget.replicas).await;
     let (_servers, router) = started.unwrap();
     cost::pairs(&router, budget.tasks, WARM_UP).await.unwrap();
+    let counted = COUNTED.max(MIN_COUNTED_IN_ALL / budget.tasks);
     let region = Region::new(ALLOCATOR);
-    cost::pairs(&router, budget.tasks, COUNTED).await.unwrap();
+    cost::pairs(&router, budget.tasks, counted).await.unwrap();
     let change = region.change();
-    let all = (budget.tasks * COUNTED) as f64;
+    let all = (budget.tasks * counted) as f64;
     let allocations = (change.allocations + change.reallocations) as f64 / all;
     (allocations, change.bytes_allocated as f64 / all)
 }
