@@ -237,8 +237,13 @@ impl Config {
 
     /// Returns `topology` with the settings that the URLs have.
     pub fn with_url_settings(&self, mut topology: Topology) -> Topology {
-        let own = self.layout();
-        for name in self.url_settings.iter().flat_map(|it| it.values.keys()) {
+        let Some(UrlSettings { values, .. }) = &self.url_settings else {
+            return topology;
+        };
+        // `self.router` may have adopted the cluster's values since the URLs were read.
+        let router = parse(values).unwrap_or_else(|_| self.router.clone());
+        let own = self.clone().router(router).layout();
+        for name in values.keys() {
             match &**name {
                 "replicas" => topology.replicas = own.replicas,
                 "failover" => topology = topology.with_failover(own.failover()),

@@ -126,6 +126,8 @@ fn the_wait_after_a_restart_names_its_reason_and_a_remedy() {
     let job = ["--nodes", &url, "exec", "job", "--", "true"];
     let run = testbed.interrupt(&job, "on_data_loss=continue");
     assert!(run.stderr.contains("servers have restarted"), "{run:?}");
+    let run = testbed.interrupt(&["--nodes", &url, "init"], "on_data_loss=continue");
+    assert!(run.stderr.contains("servers have restarted"), "{run:?}");
 }
 
 #[test]
@@ -143,6 +145,26 @@ fn a_change_to_a_default_asks_for_no_setting_that_the_urls_lack() {
     );
     let run = testbed.run(&["--nodes", &url, "apply", file]);
     assert!(run.code == 0 && !run.stdout.contains("next:"), "{run:?}");
+}
+
+#[test]
+fn a_change_compares_the_new_value_with_the_one_in_the_urls() {
+    let (testbed, url) = server();
+    let with = |max_ttl: &str| format!("{url}?ttl=1s&view_lease=1s&max_ttl={max_ttl}");
+    testbed.both(&["--nodes", &with("1s"), "init", "--now"], 0);
+    let file = testbed.file().with_file_name("plan.json");
+    let file = file.to_str().unwrap();
+    let url = with("2s");
+    for (max_ttl, is_outdated) in [("2s", false), ("3s", true)] {
+        let plan = testbed.run(&["--nodes", &url, "plan", "max-ttl", max_ttl, "--out", file]);
+        assert_eq!(plan.code, 0, "{plan:?}");
+        let run = testbed.run(&["--nodes", &url, "apply", file]);
+        assert_eq!(
+            (run.code, run.stdout.contains("next:")),
+            (0, is_outdated),
+            "{run:?}"
+        );
+    }
 }
 
 #[test]

@@ -175,19 +175,23 @@ pub(crate) fn report_initialized(view: &View, output: Output) -> Result<ExitCode
 
 /// Connects, and shows the progress of the bootstrap that this may need.
 pub(crate) async fn connect(config: Config, output: Output) -> Result<Router, Failure> {
-    connect_with(config.into(), output).await
+    connect_with(config, |builder| builder, output).await
 }
 
-/// Like [`connect`], but with the settings of `builder`.
+/// Like [`connect`], but lets `adjust` change the builder.
 pub(crate) async fn connect_with(
-    builder: RouterBuilder,
+    config: Config,
+    adjust: impl FnOnce(RouterBuilder) -> RouterBuilder,
     output: Output,
 ) -> Result<Router, Failure> {
     let mut interrupts = Interrupts::listen()?;
-    let reporter = Mutex::new(ProgressReporter::new(output));
-    let builder = builder.on_progress(move |progress| {
+    let reporter = Mutex::new(WaitReporter {
+        reporter: ProgressReporter::new(output),
+        throwaway_advice: Some(config.throwaway_advice()),
+    });
+    let builder = adjust(config.into()).on_progress(move |progress| {
         if let Ok(mut reporter) = reporter.lock() {
-            report(&mut reporter, progress);
+            reporter.report(progress);
         }
     });
     tokio::select! {
@@ -241,14 +245,29 @@ fn check_key_prefix(config: &Config, view: &View) -> Result<(), Failure> {
     Err(Failure::new(Exit::Failed, message).next(Config::KEY_PREFIX_REMEDY))
 }
 
-fn report(reporter: &mut ProgressReporter, progress: &ConnectProgress) {
-    const WAIT_MESSAGE: &str = "waiting until all earlier locks have expired";
-    match progress {
-        ConnectProgress::FirstStart { .. } => {
-            let advice = "If it has never granted a lock, `ringlock init --now` with the same options skips the wait";
-            reporter.introduce(&format!("{progress}. {advice}"), WAIT_MESSAGE)
+/// Explains a bootstrap's wait once, and then shows the time left.
+struct WaitReporter {
+    reporter: ProgressReporter,
+    /// `None` once the wait has been explained.
+    throwaway_advice: Option<String>,
+}
+
+impl WaitReporter {
+    fn report(&mut self, progress: &ConnectProgress) {
+        const WAIT_MESSAGE: &str = "waiting until all earlier locks have expired";
+        let (ConnectProgress::FirstStart { wait: left }
+        | ConnectProgress::Waiting { remaining: left }) = *progress
+        else {
+            return self.reporter.report(&progress.to_string(), None);
+        };
+        let advice = self.throwaway_advice.take_if(|_| !left.is_zero());
+        if let Some(advice) = advice {
+            // Without the options, that command could initialize another cluster.
+            let text = progress
+                .explain("ringlock init --now", &advice)
+                .replace("--now`", "--now` with the same options");
+            self.reporter.introduce(&text, WAIT_MESSAGE);
         }
-        ConnectProgress::Waiting { remaining } => reporter.report(WAIT_MESSAGE, Some(*remaining)),
-        other => reporter.report(&other.to_string(), None),
+        self.reporter.report(WAIT_MESSAGE, Some(left));
     }
 }

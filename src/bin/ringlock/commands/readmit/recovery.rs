@@ -111,11 +111,9 @@ impl<'a> Recovery<'a> {
             let message = "no view is known, so no node can be readmitted";
             return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
         }
-        let builder = RouterBuilder::from(self.config.clone()).recovering(
-            self.last_view.take().map(Arc::unwrap_or_clone),
-            self.patience,
-        );
-        let router = init::connect_with(builder, self.output).await?;
+        let last_view = self.last_view.take().map(Arc::unwrap_or_clone);
+        let recovering = |builder: RouterBuilder| builder.recovering(last_view, self.patience);
+        let router = init::connect_with(self.config.clone(), recovering, self.output).await?;
         self.last_view = Some(router.view());
         // Only the remembered view may have led to the cluster. The router then stores it on the
         // configured servers (M1), for the next steps and for later runs.
