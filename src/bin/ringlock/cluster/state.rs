@@ -339,7 +339,7 @@ fn state(
         NodeState::Serving(view) if listed.is_some() && listed != seen.status.nonce.as_ref() => (
             State::Foreign,
             format!(
-                "its server serves view {view}, but not under the nonce that the cluster lists for this node: the server was replaced, or belongs to another node or cluster; correct the url, or, if the address has failed back to this former primary, {DELETE_STATE} so that it can be readmitted"
+                "its server serves view {view}, but not under the nonce that the cluster lists for this node: the server was replaced, or belongs to another node or cluster; correct the url, or, if the address leads to a former primary again, {DELETE_STATE} so that it can be readmitted"
             ),
         ),
         NodeState::Serving(view) if Some(view) == known || seen.refusal.is_some() => {

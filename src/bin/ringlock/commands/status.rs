@@ -455,7 +455,7 @@ pub(crate) fn without_view(knowledge: &ViewState) -> String {
             silent.join(", ")
         ),
         ViewState::Served | ViewState::None => {
-            "no key can be locked yet, because no node is serving: the cluster is new, or its servers restarted, lost their data or are failing over; a router without init = \"never\" bootstraps it, unless `ringlock doctor` reports a problem"
+            "no key can be locked yet, because no node is serving: the cluster is new, or its servers restarted, lost their data or were replaced by replicas; a router without init = \"never\" bootstraps it, unless `ringlock doctor` reports a problem"
                 .into()
         }
     }

@@ -160,7 +160,7 @@ fn is_sealed_copy(status: &NodeStatus) -> bool {
 /// Checks whether the operator's promise that a restart loses nothing can be true (C9).
 pub(super) fn check_durable(address: &Address, identity: &Identity) -> Result<(), &'static str> {
     if address.is_located() {
-        return Err("it may fail over, and a promoted replica lacks the last writes");
+        return Err("a replica may be promoted in its place, and would lack the last writes");
     }
     identity.check_durable()
 }

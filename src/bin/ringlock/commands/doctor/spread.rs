@@ -24,7 +24,7 @@ pub(crate) fn check(topology: &Topology, report: &mut Report) {
         // Nobody expects a cluster to survive the loss of its only host.
         if count > 1 && count < all && 2 * count >= all {
             let detail = format!(
-                "{kind} {label:?} has {count} of {all} nodes: if they fail over or lose their data together, all locking pauses and held locks are lost"
+                "{kind} {label:?} has {count} of {all} nodes: if they lose their data or are replaced by replicas together, all locking pauses and held locks are lost"
             );
             let remedy = format!("give each {kind} fewer than half of the nodes");
             report.warn("spread", None, detail, remedy);
