@@ -10,7 +10,7 @@
 //! multiple of that rate for some seconds, each for its own key, while other
 //! leases are kept alive. Then all callers stop at once. Fails if a lease that
 //! is kept alive is lost, if the served rate collapses, if an error comes late,
-//! or if the nodes need more than a second to answer as before.
+//! or if the nodes stay slow for longer than their backlog explains.
 
 #![allow(missing_docs, reason = "a program")]
 #![allow(clippy::print_stdout, reason = "it reports")]
@@ -52,8 +52,12 @@ const BUSY: usize = 200;
 /// How long after the timeout an error may arrive, at the 99th percentile.
 const LATE_MARGIN: Duration = Duration::from_millis(100);
 
-/// The time within which the nodes must answer as before.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The requests that a router can have queued inside one slow server. Its window of batches shrinks once
+/// a reply takes four times as long as a lone batch, so it reaches at most five batches of 64 requests.
+const QUEUED_PER_NODE: usize = 5 * 64;
+
+/// The measurement of the recovery gives up after this time.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
 struct Plan {
@@ -92,6 +96,13 @@ impl Plan {
             span: Duration::from_secs_f64(seconds),
             least_served,
         }
+    }
+
+    /// Returns the time that the nodes need for what remains when all callers have stopped: the acquires
+    /// that can no longer be canceled, their releases, and one renewal of each lease.
+    fn backlog_time(&self, capacity: f64) -> Duration {
+        let locks = NODES * QUEUED_PER_NODE / self.replicas + self.leases;
+        Duration::from_secs_f64(locks as f64 / capacity)
     }
 }
 
@@ -240,25 +251,27 @@ async fn flood(
     most
 }
 
-/// How long until a free key is granted as quickly as before, ten times in a
-/// row.
+/// Returns the time until the first of ten calls in a row that get a free key as quickly as before.
 async fn recovery(router: &Router, usual: Duration, keys: &Arc<AtomicU64>) -> Duration {
     let overload_ended_at = Instant::now();
-    let mut in_a_row = 0;
-    while in_a_row < 10 && overload_ended_at.elapsed() < 10 * RECOVERY_TIMEOUT {
+    let (mut in_a_row, mut recovered) = (0, Duration::ZERO);
+    while in_a_row < 10 && recovered < RECOVERY_TIMEOUT {
         let key = keys.fetch_add(1, Ordering::Relaxed);
         let start = Instant::now();
         let acquired = router
             .acquire(format!("crowd-{key}"))
             .wait(ACQUIRE_TIMEOUT)
             .await;
-        let is_default = start.elapsed() <= usual;
+        if acquired.is_ok() && start.elapsed() <= usual {
+            in_a_row += 1;
+        } else {
+            (in_a_row, recovered) = (0, overload_ended_at.elapsed());
+        }
         if let Ok(guard) = acquired {
             let _ = guard.release().await;
-            in_a_row = if is_default { in_a_row + 1 } else { 0 };
         }
     }
-    overload_ended_at.elapsed()
+    recovered
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -323,11 +336,12 @@ async fn main() -> ExitCode {
         (stats.attempts - earlier.attempts) as f64 / per,
         (stats.granted - earlier.granted) as f64 / per,
     );
-    println!("as before after {recovered:.2?}");
+    let bound = plan.backlog_time(capacity).min(RECOVERY_TIMEOUT);
+    println!("as before after {recovered:.2?}; the largest backlog takes {bound:.2?}");
     let is_good = lost == 0
         && served >= plan.least_served * capacity
         && late[1] <= LATE_MARGIN
-        && recovered <= RECOVERY_TIMEOUT
+        && recovered < bound
         && renewals > 0;
     arguments::verdict(is_good)
 }
