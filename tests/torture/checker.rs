@@ -154,7 +154,7 @@ fn asked_by(action: &Action) -> Option<crate::history::CallId> {
         | Action::Abandoned { call_id }
         | Action::Kept { call_id, .. }
         | Action::Extended { call_id, .. }
-        | Action::Lost { call_id }
+        | Action::Lost { call_id, .. }
         | Action::Ended { call_id }
         | Action::Released { call_id, .. }
         | Action::Wrote { call_id, .. }

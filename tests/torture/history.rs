@@ -49,9 +49,10 @@ pub(crate) enum Action {
     /// The request is a key of `acquire_many`, which gets a full attempt even after its wait.
     IsOneOfMany { call_id: CallId },
     /// The lease is granted until `until`; timestamped after the call. `view` and `replicas` are
-    /// the router's at that time.
+    /// the router's at that time. The library last checked the lease after `decided_after`.
     Granted {
         call_id: CallId,
+        decided_after: Time,
         fence: u64,
         until: Time,
         view: String,
@@ -70,15 +71,23 @@ pub(crate) enum Action {
     Abandoned { call_id: CallId },
 
     // Workers: the lease lifecycle.
-    /// Keep-alive extended the lease to `until`.
-    Kept { call_id: CallId, until: Time },
+    /// The lease was extended to `until`. At `decided_after` it still had its earlier expiry.
+    Kept {
+        call_id: CallId,
+        decided_after: Time,
+        until: Time,
+    },
     /// A manual extend returned. `until` is the new expiry, or `None` on failure.
     Extended {
         call_id: CallId,
         until: Option<Time>,
     },
-    /// The holder learned that the lease is lost; timestamped at that moment.
-    Lost { call_id: CallId },
+    /// The holder learned that the lease is lost; timestamped at that moment. At `decided_after` it
+    /// was not lost yet. That is `None` for an expiry, whose time is known.
+    Lost {
+        call_id: CallId,
+        decided_after: Option<Time>,
+    },
     /// The holder has finished; timestamped before the release or the drop.
     Ended { call_id: CallId },
     /// The release returned.

@@ -12,6 +12,7 @@
 mod anchors;
 mod changer;
 mod checker;
+mod decisions;
 mod deployment;
 mod documents;
 mod fault_injector;

@@ -11,8 +11,9 @@ use redis::aio::MultiplexedConnection;
 use ringlock::{Error, Guard, GuardSet, Loss, PermitGuard, Released, Router};
 use tokio::time::Instant;
 
-use crate::history::{Action, CallId, Refusal, Release, any_of};
-use crate::log::Log;
+use crate::decisions::{Watched, polled_at};
+use crate::history::{Action, CallId, Refusal, Release, Time, any_of};
+use crate::log::{Log, now};
 use crate::observer;
 use crate::process::Reported;
 use crate::redis_store::Increment;
@@ -33,6 +34,13 @@ pub(crate) struct LeaseUsage {
     pub(crate) writes_late: bool,
     /// Whether the guard is dropped instead of released.
     pub(crate) is_dropped: bool,
+}
+
+/// A lease's expiry, as it was at some time after `after`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seen {
+    after: Time,
+    until: Time,
 }
 
 /// The state that a worker's tasks share.
@@ -121,6 +129,7 @@ impl Recorder {
         let (view, replicas) = self.standing(key);
         self.log.write(Action::Granted {
             call_id,
+            decided_after: polled_at(),
             fence,
             until,
             view,
@@ -128,9 +137,20 @@ impl Recorder {
         });
     }
 
-    pub(crate) fn granted(&self, call_id: CallId, guard: &Guard) {
+    /// Records a grant. Must be called in the poll that returned `guard`.
+    pub(crate) fn granted(&self, call_id: CallId, guard: &Guard) -> Seen {
         let (fence, until) = (guard.fence().get(), guard.valid_until().as_nanos());
         self.granted_to(call_id, guard.key().as_bytes(), fence, until);
+        let after = polled_at();
+        Seen { after, until }
+    }
+
+    /// Records a loss that had not happened at `pending_at`.
+    fn lost(&self, call_id: CallId, loss: Loss, pending_at: Time) {
+        self.log.write(Action::Lost {
+            call_id,
+            decided_after: (loss != Loss::Expired).then_some(pending_at),
+        });
     }
 
     pub(crate) fn refused(&self, call_id: CallId, key: &str, error: &Error) {
@@ -163,10 +183,21 @@ impl Recorder {
         self.log.write(Action::Ended { call_id });
     }
 
-    /// Holds a granted lease, and releases it.
+    /// Records a grant, holds the lease, and releases it.
     pub(crate) async fn use_lease(&self, call_id: CallId, guard: Guard, usage: &LeaseUsage) {
-        self.granted(call_id, &guard);
-        self.hold(call_id, &guard, usage).await;
+        let granted = self.granted(call_id, &guard);
+        self.use_granted(call_id, guard, granted, usage).await;
+    }
+
+    /// Holds a lease whose grant is recorded, and releases it.
+    pub(crate) async fn use_granted(
+        &self,
+        call_id: CallId,
+        guard: Guard,
+        granted: Seen,
+        usage: &LeaseUsage,
+    ) {
+        self.hold(call_id, &guard, granted, usage).await;
         self.ended(call_id);
         if usage.is_dropped {
             return drop(guard);
@@ -176,8 +207,14 @@ impl Recorder {
     }
 
     /// Writes, holds the lease, and writes again, recording the lease's events.
-    pub(crate) async fn hold(&self, call_id: CallId, guard: &Guard, usage: &LeaseUsage) {
-        let mut lease_observer = LeaseObserver::new(self, call_id, guard);
+    pub(crate) async fn hold(
+        &self,
+        call_id: CallId,
+        guard: &Guard,
+        granted: Seen,
+        usage: &LeaseUsage,
+    ) {
+        let mut lease_observer = LeaseObserver::new(self, call_id, guard, granted);
         lease_observer.during(self.offer(call_id, guard)).await;
         let mut increment = None;
         if usage.writes_late {
@@ -233,11 +270,11 @@ impl Recorder {
             let until = set.valid_until().as_nanos();
             self.granted_to(call_id, key.as_bytes(), fence.get(), until);
         }
-        let lost = tokio::time::timeout(usage.hold, set.lost()).await;
-        if let Ok((key, _)) = &lost {
+        let lost = tokio::time::timeout(usage.hold, Watched::new(set.lost(), polled_at())).await;
+        if let Ok(((key, loss), pending_at)) = &lost {
             let of_key = |(_, other): &(CallId, &String)| other.as_bytes() == key.as_bytes();
             let (call_id, _) = asks().find(of_key).expect("a key of the set");
-            self.log.write(Action::Lost { call_id });
+            self.lost(call_id, *loss, *pending_at);
         }
         asks().for_each(|(call_id, _)| self.ended(call_id));
         if usage.is_dropped {
@@ -255,11 +292,9 @@ impl Recorder {
         let call_id = first + CallId::from(permit.slot());
         let (fence, until) = (permit.fence().get(), permit.valid_until().as_nanos());
         self.granted_to(call_id, SEMAPHORE.as_bytes(), fence, until);
-        if tokio::time::timeout(usage.hold, permit.lost())
-            .await
-            .is_ok()
-        {
-            self.log.write(Action::Lost { call_id });
+        let lost = Watched::new(permit.lost(), polled_at());
+        if let Ok((loss, pending_at)) = tokio::time::timeout(usage.hold, lost).await {
+            self.lost(call_id, loss, pending_at);
         }
         self.ended(call_id);
         if usage.is_dropped {
@@ -275,19 +310,19 @@ struct LeaseObserver<'a> {
     recorder: &'a Recorder,
     call_id: CallId,
     guard: &'a Guard,
-    until: ringlock::Instant,
-    lost: Pin<Box<dyn Future<Output = Loss> + Send>>,
+    seen: Seen,
+    lost: Pin<Box<dyn Future<Output = (Loss, Time)> + Send>>,
     is_lost: bool,
 }
 
 impl<'a> LeaseObserver<'a> {
-    fn new(recorder: &'a Recorder, call_id: CallId, guard: &'a Guard) -> Self {
+    fn new(recorder: &'a Recorder, call_id: CallId, guard: &'a Guard, granted: Seen) -> Self {
         Self {
             recorder,
             call_id,
             guard,
-            until: guard.valid_until(),
-            lost: Box::pin(guard.lost()),
+            seen: granted,
+            lost: Box::pin(Watched::new(guard.lost(), granted.after)),
             is_lost: false,
         }
     }
@@ -296,31 +331,35 @@ impl<'a> LeaseObserver<'a> {
     async fn during<F: Future>(&mut self, future: F) -> F::Output {
         let mut future = pin!(future);
         loop {
-            let (is_reported, output) = tokio::select! {
+            let (loss, output) = tokio::select! {
                 biased;
-                _ = &mut self.lost, if !self.is_lost => (true, None),
-                output = &mut future => (false, Some(output)),
-                () = tokio::time::sleep(POLL_INTERVAL) => (false, None),
+                loss = &mut self.lost, if !self.is_lost => (Some(loss), None),
+                output = &mut future => (None, Some(output)),
+                () = tokio::time::sleep(POLL_INTERVAL) => (None, None),
             };
-            self.glance(is_reported);
+            self.glance(loss);
             if let Some(output) = output {
                 return output;
             }
         }
     }
 
-    fn glance(&mut self, is_reported: bool) {
+    fn glance(&mut self, loss: Option<(Loss, Time)>) {
         let call_id = self.call_id;
         // Recorded before the loss, because the lease may have been extended unnoticed.
-        let moved = self.guard.valid_until();
-        if moved > self.until {
-            self.until = moved;
-            let until = moved.as_nanos();
-            self.recorder.log.write(Action::Kept { call_id, until });
+        let (after, until) = (now(), self.guard.valid_until().as_nanos());
+        if until > self.seen.until {
+            self.recorder.log.write(Action::Kept {
+                call_id,
+                decided_after: self.seen.after,
+                until,
+            });
         }
-        if is_reported {
+        let until = until.max(self.seen.until);
+        self.seen = Seen { after, until };
+        if let Some((loss, pending_at)) = loss {
             self.is_lost = true;
-            self.recorder.log.write(Action::Lost { call_id });
+            self.recorder.lost(call_id, loss, pending_at);
         }
     }
 }

@@ -8,6 +8,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::task::JoinSet;
 
+use crate::decisions::with_poll_times;
 use crate::log::Log;
 use crate::process::{self, Reported};
 use crate::recorder::Recorder;
@@ -38,7 +39,8 @@ pub(crate) async fn work(reported: Reported, log: Arc<Log>, is_over: Arc<AtomicB
     let mut tasks = JoinSet::new();
     for task in 0..TASKS {
         let random = StdRng::seed_from_u64(reported.seed.wrapping_add(task as u64));
-        tasks.spawn(LeaseHandle::new(Arc::clone(&recorder), random).run());
+        let task = LeaseHandle::new(Arc::clone(&recorder), random).run();
+        tasks.spawn(with_poll_times(task));
     }
     while !is_over.load(Ordering::Relaxed) {
         tokio::time::sleep(POLL_INTERVAL).await;

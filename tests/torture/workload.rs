@@ -198,8 +198,8 @@ impl LeaseHandle {
         let result = acquire
             .with(async |guard| {
                 has_run = true;
-                recorder.granted(call_id, guard);
-                recorder.hold(call_id, guard, &usage).await;
+                let granted = recorder.granted(call_id, guard);
+                recorder.hold(call_id, guard, granted, &usage).await;
                 recorder.ended(call_id);
             })
             .await;
@@ -225,9 +225,11 @@ impl LeaseHandle {
             let call_id = call_id_of(first, &keys, &key);
             match result {
                 Ok(guard) => {
+                    let granted = recorder.granted(call_id, &guard);
                     let (recorder, usage) = (Arc::clone(recorder), usage.clone());
-                    lease_tasks
-                        .spawn(async move { recorder.use_lease(call_id, guard, &usage).await });
+                    lease_tasks.spawn(async move {
+                        recorder.use_granted(call_id, guard, granted, &usage).await;
+                    });
                 }
                 Err(error) => recorder.refused(call_id, &key, &error),
             }

@@ -126,7 +126,11 @@ impl Rounds {
             self.valid.push(place);
             self.begun += 1;
         }
-        let ends = |place: u32| timeline.calls[place as usize].end();
+        // The library releases a lease that it gives up, possibly before the holder records the loss.
+        let ends = |place: u32| {
+            let call = &timeline.calls[place as usize];
+            call.end().min(call.lost_after.unwrap_or(Time::MAX))
+        };
         self.valid.retain(|&place| ends(place) > from);
         for &place in &self.valid {
             let call = &timeline.calls[place as usize];

@@ -43,6 +43,15 @@ pub(super) enum Answer {
     Abandoned,
 }
 
+/// An extension that the library decided between `after` and `at`, when it was recorded.
+#[derive(Clone, Copy)]
+pub(super) struct Extension {
+    pub(super) after: Time,
+    pub(super) at: Time,
+    /// The new expiry.
+    pub(super) until: Time,
+}
+
 /// One call that requests a lease, and the lease.
 pub(super) struct Call {
     pub(super) call_id: CallId,
@@ -58,6 +67,8 @@ pub(super) struct Call {
     pub(super) met_a_hold: bool,
     /// When the answer came.
     pub(super) done: Time,
+    /// The earliest time at which the library can have decided the grant.
+    pub(super) granted_after: Time,
     pub(super) fence: RankedFence,
     /// The expiry time at the grant.
     pub(super) until: Time,
@@ -66,10 +77,11 @@ pub(super) struct Call {
     pub(super) set: u32,
     /// The expiry time after the last extend.
     pub(super) last_until: Time,
-    /// Each observed extension: its time and the new expiry.
-    pub(super) moves: Vec<(Time, Time)>,
+    pub(super) moves: Vec<Extension>,
     pub(super) ended: Option<Time>,
     pub(super) lost: Option<Time>,
+    /// The earliest time at which the library can have given up the lease before its expiry.
+    pub(super) lost_after: Option<Time>,
     /// When the call's worker was killed.
     pub(super) killed_at: Option<Time>,
 }
@@ -77,9 +89,9 @@ pub(super) struct Call {
 impl Call {
     /// Returns the lease's expiry time, as known to its holder at `at`.
     pub(super) fn until_at(&self, at: Time) -> Time {
-        let known = self.moves.partition_point(|&(moved, _)| moved <= at);
+        let known = self.moves.partition_point(|it| it.at <= at);
         let last = self.moves[..known].last();
-        last.map_or(self.until, |&(_, until)| until.max(self.until))
+        last.map_or(self.until, |it| it.until.max(self.until))
     }
 
     /// Returns when the holder stopped relying on the lease. Being killed counts, because the

@@ -1,6 +1,6 @@
 //! Checks that a holder never overestimates its lease's validity, and learns of its end in time.
 
-use crate::checker::entities::Call;
+use crate::checker::entities::{Call, Extension};
 use crate::checker::report::{Figures, show};
 use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
@@ -13,7 +13,7 @@ const LATE: Time = 25 * MS;
 /// busy machine, and after a pause, when all overdue timers are handled together.
 const LATE_REPORT: Time = 2 * LATE;
 
-/// The tolerated gap between the library's clock reading and the worker's.
+/// The tolerated time between the library's reading of the clock and its decision.
 const READING: Time = 10 * MS;
 
 /// Statistics on when holders learned of lost leases.
@@ -88,7 +88,7 @@ impl LossReports {
 fn check_bounds(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) -> Time {
     let call = &timeline.calls[place];
     let mut broken = |at, text| verdicts.broken(Claim::LeaseBounds, at, &[place], text);
-    if call.until <= call.done && timeline.running(call.by, call.until, call.done) > READING
+    if timeline.running(call.by, call.until, call.granted_after) > READING
         || call.until <= call.asked
     {
         broken(call.done, "already expired when granted".to_owned());
@@ -98,13 +98,18 @@ fn check_bounds(timeline: &Timeline<'_>, verdicts: &mut Verdicts, place: usize) 
     }
     let mut latest = 0;
     let mut until = call.until;
-    for &(at, next) in &call.moves {
+    for &Extension {
+        after,
+        at,
+        until: next,
+    } in &call.moves
+    {
         if next > at.saturating_add(timeline.rules.max_ttl) {
             broken(at, "extended beyond max_ttl".to_owned());
         }
-        let late = timeline.running(call.by, until, at);
+        let late = timeline.running(call.by, until, after);
         latest = latest.max(late);
-        if late > LATE {
+        if late > READING {
             broken(at, format!("extended {} after it expired", show(late)));
         } else if next > at && is_raised(call, at, until) {
             broken(at, "extended after its loss was reported".to_owned());

@@ -66,6 +66,7 @@ fn set(replicas: usize) -> Vec<String> {
 fn granted(at: Time, call_id: CallId, fence: u64, until: Time) -> Record {
     let action = Action::Granted {
         call_id,
+        decided_after: at * MS,
         fence,
         until: until * MS,
         view: VIEW.into(),
@@ -85,13 +86,37 @@ fn refused(at: Time, call_id: CallId, refusal: Refusal) -> Record {
     call_record(at, call_id, action)
 }
 
+/// An extension that was recorded one poll interval after the holder last saw the earlier expiry.
 fn kept(at: Time, call_id: CallId, until: Time) -> Record {
-    let until = until * MS;
-    call_record(at, call_id, Action::Kept { call_id, until })
+    let action = Action::Kept {
+        call_id,
+        decided_after: (at - 15) * MS,
+        until: until * MS,
+    };
+    call_record(at, call_id, action)
+}
+
+/// Returns `record` with the earliest time of its decision set to `after`.
+fn decided_after(after: Time, mut record: Record) -> Record {
+    match &mut record.action {
+        Action::Granted { decided_after, .. } | Action::Kept { decided_after, .. } => {
+            *decided_after = after * MS;
+        }
+        Action::Lost { decided_after, .. } => *decided_after = Some(after * MS),
+        other => panic!("{other:?} is no decision"),
+    }
+    record
 }
 
 fn lost(at: Time, call_id: CallId) -> Record {
-    call_record(at, call_id, Action::Lost { call_id })
+    call_record(
+        at,
+        call_id,
+        Action::Lost {
+            call_id,
+            decided_after: None,
+        },
+    )
 }
 
 fn ended(at: Time, call_id: CallId) -> Record {

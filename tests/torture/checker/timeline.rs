@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::checker::Rules;
-use crate::checker::entities::{Answer, Call, InjectedFault, Names, Worker};
+use crate::checker::entities::{Answer, Call, Extension, InjectedFault, Names, Worker};
 use crate::checker::eras::{Eras, RankedFence};
 use crate::checker::spans::Spans;
 use crate::history::{Action, CallId, Fault, Record, Time};
@@ -111,6 +111,7 @@ impl<'a> Timeline<'a> {
             } => self.asked(record, *call_id, key, (*ttl, *wait)),
             Action::Granted {
                 call_id,
+                decided_after,
                 fence,
                 until,
                 view,
@@ -119,6 +120,7 @@ impl<'a> Timeline<'a> {
                 let (fence, until) = (self.eras.rank(*fence, at), *until);
                 if let Some(call) = self.answered(*call_id, at, Answer::Granted) {
                     (call.fence, call.until, call.last_until) = (fence, until, until);
+                    call.granted_after = at.min(*decided_after);
                     self.went_by(reading, *call_id, view, replicas);
                 }
             }
@@ -138,18 +140,10 @@ impl<'a> Timeline<'a> {
             Action::Abandoned { call_id } => {
                 self.answered(*call_id, at, Answer::Abandoned);
             }
-            Action::Kept { call_id, until } => self.moved(*call_id, at, Some(*until)),
-            Action::Extended { call_id, until } => self.moved(*call_id, at, *until),
-            Action::Lost { call_id } => {
-                if let Some(call) = self.call(*call_id) {
-                    call.lost.get_or_insert(at);
-                }
-            }
-            Action::Ended { call_id } => {
-                if let Some(call) = self.call(*call_id) {
-                    call.ended.get_or_insert(at);
-                }
-            }
+            Action::Kept { .. }
+            | Action::Extended { .. }
+            | Action::Lost { .. }
+            | Action::Ended { .. } => self.lease_event(at, &record.action),
             Action::Stalled { from } => {
                 let away = reading.away.entry(record.by).or_default();
                 away.push((*from, at));
@@ -216,6 +210,8 @@ impl<'a> Timeline<'a> {
             moves: Vec::new(),
             ended: None,
             lost: None,
+            lost_after: None,
+            granted_after: 0,
             killed_at: None,
         });
     }
@@ -269,9 +265,38 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    fn moved(&mut self, call_id: CallId, at: Time, until: Option<Time>) {
-        if let (Some(call), Some(until)) = (self.call(call_id), until) {
-            call.moves.push((at, until));
+    fn lease_event(&mut self, at: Time, action: &Action) {
+        match *action {
+            Action::Kept {
+                call_id,
+                decided_after,
+                until,
+            } => self.moved(call_id, decided_after, at, until),
+            // The `Kept` before it has told when this was decided.
+            Action::Extended {
+                call_id,
+                until: Some(until),
+            } => self.moved(call_id, 0, at, until),
+            Action::Lost {
+                call_id,
+                decided_after,
+            } => {
+                if let Some(call) = self.call(call_id).filter(|it| it.lost.is_none()) {
+                    (call.lost, call.lost_after) = (Some(at), decided_after);
+                }
+            }
+            Action::Ended { call_id } => {
+                if let Some(call) = self.call(call_id) {
+                    call.ended.get_or_insert(at);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn moved(&mut self, call_id: CallId, after: Time, at: Time, until: Time) {
+        if let Some(call) = self.call(call_id) {
+            call.moves.push(Extension { after, at, until });
             call.last_until = call.last_until.max(until);
         }
     }

@@ -100,6 +100,7 @@ fn a_run_without_faults_or_grants_has_gaps() {
     let injected = |fault| (0, Action::FaultStarted { id: 1, fault });
     let granted = |call_id| Action::Granted {
         call_id,
+        decided_after: 0,
         fence: 1,
         until: 1,
         view: String::new(),

@@ -98,6 +98,7 @@ impl Job {
                     from,
                     Action::Granted {
                         call_id,
+                        decided_after: from,
                         fence,
                         until,
                         view,

@@ -219,6 +219,25 @@ impl World {
         }
     }
 
+    fn renewed(&mut self, at: Time, call_id: CallId, until: Time) {
+        let kept = Action::Kept {
+            call_id,
+            decided_after: at,
+            until,
+        };
+        self.record(at + 2 * MS, (call_id >> 32) as u32, kept);
+    }
+
+    /// Records an expiry that the holder can notice from `at`.
+    fn expired(&mut self, at: Time, call_id: CallId) {
+        let lost = Action::Lost {
+            call_id,
+            decided_after: None,
+        };
+        let reported = at + self.some(0, 20);
+        self.record(reported, (call_id >> 32) as u32, lost);
+    }
+
     /// Generates one lease; returns its end.
     fn lease(&mut self, key: usize, call_id: CallId, at: Time, open: &[usize]) -> Time {
         let worker = (call_id >> 32) as u32;
@@ -232,6 +251,7 @@ impl World {
         self.fence += 1;
         let action = Action::Granted {
             call_id,
+            decided_after: granted,
             fence: self.fence,
             until,
             view: view(granted).into(),
@@ -262,7 +282,7 @@ impl World {
                     .filter(|(node, _)| answers(**node, renewal));
                 nodes.for_each(|(_, it)| it.1 = renewal + TTL);
                 until = until.max(renewal + TTL - 12 * MS);
-                self.record(renewal + 2 * MS, worker, Action::Kept { call_id, until });
+                self.renewed(renewal, call_id, until);
             }
             renewal += 333 * MS;
         }
@@ -280,8 +300,7 @@ impl World {
             } else {
                 until
             };
-            let reported = reported + self.some(0, 20);
-            self.record(reported, worker, Action::Lost { call_id });
+            self.expired(reported, call_id);
         }
         self.leave(key, call_id, expiry, is_released.then_some(over));
         over

@@ -257,6 +257,28 @@ fn an_expired_lease_is_not_prolonged() {
 }
 
 #[test]
+fn a_decision_that_is_recorded_late_counts_from_when_it_can_have_been_made() {
+    let a = call_id(1, 1);
+    let grant = |after| {
+        let granted = decided_after(after, granted(1300, a, 5, 1270));
+        broken(&[asked(1000, a, 0), granted, ended(1301, a)])
+    };
+    assert_eq!(grant(1269), []);
+    assert_eq!(grant(1281), [Claim::LeaseBounds]);
+    let extension = |after| {
+        let kept = decided_after(after, kept(2200, a, 2700));
+        broken(&[
+            asked(1000, a, 0),
+            granted(1002, a, 5, 1990),
+            kept,
+            ended(2300, a),
+        ])
+    };
+    assert_eq!(extension(1700), []);
+    assert_eq!(extension(2001), [Claim::LeaseBounds]);
+}
+
+#[test]
 fn a_call_that_comes_back_late_is_detected() {
     let a = call_id(1, 1);
     let records = |wait, done| {

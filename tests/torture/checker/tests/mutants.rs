@@ -191,7 +191,11 @@ fn raised(records: &mut Vec<Record>, rng: &mut StdRng) {
     records.push(Record {
         at: loss.at + rng.random_range(1..200) * MS,
         by: loss.by,
-        action: Action::Kept { call_id, until },
+        action: Action::Kept {
+            call_id,
+            decided_after: loss.at,
+            until,
+        },
     });
 }
 
@@ -239,6 +243,7 @@ fn minority(records: &mut Vec<Record>, rng: &mut StdRng) {
     {
         records[place].action = Action::Granted {
             call_id,
+            decided_after: at,
             fence: 1 << 40,
             until: at + 100 * MS,
             view,

@@ -15,6 +15,18 @@ fn own(node: &str, at: Time) -> Record {
 }
 
 #[test]
+fn a_lease_may_be_released_before_its_loss_is_recorded() {
+    let a = call_id(1, 1);
+    let lost_after = |after| {
+        let loss = decided_after(after, lost(1200, a));
+        let lease = [asked(1000, a, 0), granted(1002, a, 5, 1990), loss];
+        broken(&with(&lease, &[free("b", 1101), free("c", 1102)]))
+    };
+    assert_eq!(lost_after(1090), []);
+    assert_eq!(lost_after(1185), [Claim::Continuity]);
+}
+
+#[test]
 fn a_lease_without_a_quorum_of_entries_is_detected() {
     let of = |observations: &[Record]| broken(&with(&lease(), observations));
     let [a, b, c] = ["a", "b", "c"];
