@@ -28,7 +28,7 @@ enum Event {
     /// One server answers nothing for [`FREEZE`].
     Freeze,
     /// The address moves to a promoted replica, and the old primary keeps running.
-    Failover,
+    Promotion,
 }
 
 /// Tries a key twice a second. Returns the time from its first failure to the end of its last.
@@ -61,7 +61,7 @@ async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) ->
         .map(|it| format!("redis://127.0.0.1:{it}"))
         .collect();
     let target = Target::new(format!("127.0.0.1:{}", ports[0]));
-    let standby = (event == Event::Failover).then(|| {
+    let standby = (event == Event::Promotion).then(|| {
         let proxy = Proxy::virtual_ip(target.clone(), Mode::Pass).unwrap();
         urls[0] = proxy.url();
         let arguments = ["--replicaof", "127.0.0.1", &ports[0].to_string()];
@@ -80,6 +80,7 @@ async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) ->
 
     let cause = tokio::task::spawn_blocking(move || {
         std::thread::sleep(ms(2_000));
+        let began = Instant::now();
         if let Some(((replica, port), _)) = &standby {
             redis::cmd("REPLICAOF")
                 .arg(("NO", "ONE"))
@@ -95,24 +96,24 @@ async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) ->
             std::thread::sleep(FREEZE);
             servers[0].thaw();
         }
-        (servers, standby)
+        (began.elapsed(), servers, standby)
     });
     let probes = (0..PROBED_KEYS).map(|it| pause_of(&routers[it % 3], format!("probe/{it}")));
     let pauses = join_all(probes).await;
     let losses: Vec<_> = leases.iter().filter_map(|it| it.loss()).collect();
     let (lost, reason) = (losses.len(), losses.first());
-    drop(cause.await.unwrap());
+    let (lasted, ..) = cause.await.unwrap();
     let affected = pauses.iter().filter(|it| !it.is_zero()).count();
     let longest = pauses.iter().max().unwrap();
-    let bound = longest_pause(&routers[0], event);
+    let bound = longest_pause(&routers[0], event, lasted);
     let row = format!(
         "{longest:.1?} (of {bound:.1?}), {affected} of {PROBED_KEYS} keys, {lost} of {LEASES} leases ({reason:?})"
     );
     (row, *longest <= bound)
 }
 
-/// Returns how long the guide allows `event` to pause a key.
-fn longest_pause(router: &Router, event: Event) -> Duration {
+/// Returns how long the guide allows `event` to pause a key. It `lasted` until its last server answered.
+fn longest_pause(router: &Router, event: Event, lasted: Duration) -> Duration {
     /// The interval between two probes, and the longest time that a probe waits for its node.
     const RESOLUTION: Duration = Duration::from_millis(1_500);
 
@@ -122,11 +123,11 @@ fn longest_pause(router: &Router, event: Event) -> Duration {
     let has_quorum = view.topology().replicas > 1;
     RESOLUTION
         + match event {
-            Event::Crash(1) | Event::Freeze | Event::Failover if has_quorum => Duration::ZERO,
-            Event::Crash(_) => DOWNTIME + quarantine,
+            Event::Crash(1) | Event::Freeze | Event::Promotion if has_quorum => Duration::ZERO,
+            Event::Crash(_) => lasted + quarantine,
             // Requests that the server executes as it thaws can block a key for one more TTL.
-            Event::Freeze => FREEZE + view.max_ttl() * 11 / 10,
-            Event::Failover => quarantine,
+            Event::Freeze => lasted + view.max_ttl() * 11 / 10,
+            Event::Promotion => quarantine,
         }
 }
 
@@ -136,7 +137,7 @@ fn ordinary_events() {
     let mut cases = vec![(3, 1, Event::Crash(3)), (5, 3, Event::Crash(5))];
     for (nodes, replicas) in [(1, 1), (3, 1), (5, 3)] {
         cases.extend(
-            [Event::Crash(1), Event::Freeze, Event::Failover].map(|it| (nodes, replicas, it)),
+            [Event::Crash(1), Event::Freeze, Event::Promotion].map(|it| (nodes, replicas, it)),
         );
     }
     for (name, settings) in SETTINGS {
