@@ -113,6 +113,8 @@ impl Call {
 pub(super) struct Worker {
     /// The periods in which the worker did not run.
     pub(super) away: Spans,
+    /// Those periods, and the ones in which the machine stalled another process.
+    pub(super) delayed: Spans,
     pub(super) killed_at: Option<Time>,
     /// The time of the worker's last record.
     pub(super) last: Time,

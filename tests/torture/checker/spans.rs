@@ -22,6 +22,10 @@ impl FromIterator<(Time, Time)> for Spans {
 }
 
 impl Spans {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Time, Time)> {
+        self.0.iter().copied()
+    }
+
     fn touching(&self, from: Time, to: Time) -> &[(Time, Time)] {
         let first = self.0.partition_point(|span| span.1 < from);
         let rest = &self.0[first..];

@@ -30,8 +30,7 @@ pub(super) struct Timeline<'a> {
     /// Which set a view gives a key.
     pub(super) placed: HashMap<(u32, u32), u32>,
     pub(super) workers: BTreeMap<u32, Worker>,
-    /// The periods in which a process stalled without being paused. The machine was overloaded, so
-    /// the servers may have stalled too.
+    /// The periods in which any process stalled or was paused. The servers may have stalled too.
     pub(super) stalls: Spans,
     pub(super) injected_faults: Vec<InjectedFault<'a>>,
     /// For each node, the periods in which requests to it may be delayed in transit.
@@ -50,7 +49,8 @@ struct Reading<'a> {
     sets: HashMap<&'a [String], u32>,
     sorted: HashMap<Vec<u32>, u32>,
     away: BTreeMap<u32, Vec<(Time, Time)>>,
-    stalls: Vec<(Time, Time)>,
+    /// Each stall, with its process.
+    stalls: Vec<(u32, (Time, Time))>,
     /// For each node, when it was last inspected, and the gaps.
     observed_at: HashMap<&'a str, Time>,
     blind: Vec<(&'a str, (Time, Time))>,
@@ -147,7 +147,7 @@ impl<'a> Timeline<'a> {
             Action::Stalled { from } => {
                 let away = reading.away.entry(record.by).or_default();
                 away.push((*from, at));
-                reading.stalls.push((*from, at));
+                reading.stalls.push((record.by, (*from, at)));
             }
             Action::Observed { node, .. } => {
                 // A node that does not answer the observer delays other requests
@@ -338,6 +338,20 @@ impl<'a> Timeline<'a> {
         });
     }
 
+    /// Returns the stalls that no injected pause explains. A CPU that stops delays the threads of any
+    /// process, including ringlock's, while that process's detectors may be on another CPU.
+    fn machine_stalls(&self, stalls: &[(u32, (Time, Time))]) -> Spans {
+        let is_pause = |by: u32, (from, to): (Time, Time)| {
+            self.injected_faults.iter().any(|it| {
+                matches!(*it.fault, Fault::Paused { worker } if worker == by)
+                    && it.injected <= to
+                    && from <= it.repaired
+            })
+        };
+        let unexplained = stalls.iter().filter(|&&(by, span)| !is_pause(by, span));
+        unexplained.map(|&(_, span)| span).collect()
+    }
+
     fn finish(&mut self, mut reading: Reading<'a>) {
         for injected_fault in &self.injected_faults {
             match injected_fault.fault {
@@ -358,9 +372,13 @@ impl<'a> Timeline<'a> {
                 _ => {}
             }
         }
-        self.stalls = reading.stalls.into_iter().collect();
+        self.stalls = reading.stalls.iter().map(|&(_, span)| span).collect();
         for (by, away) in reading.away {
             self.workers.entry(by).or_default().away = away.into_iter().collect();
+        }
+        let machine_stalls = self.machine_stalls(&reading.stalls);
+        for worker in self.workers.values_mut() {
+            worker.delayed = worker.away.iter().chain(machine_stalls.iter()).collect();
         }
         for call in &mut self.calls {
             call.killed_at = self

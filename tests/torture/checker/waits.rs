@@ -6,7 +6,7 @@ use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{MS, SECOND, Time};
 
-/// How late a call may return, counting only time in which its worker ran.
+/// How late a call may return, counting only time in which neither its worker nor the machine stalled.
 const LATE: Time = 100 * MS;
 
 /// How long after its record a call may start, counting only time in which its worker ran.
@@ -45,7 +45,11 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
         let begun = worker.map_or(call.asked, |worker| {
             worker.away.end(call.asked, call.asked + BEGUN)
         });
-        let over = timeline.running(call.by, begun.saturating_add(promised_time(call)), done);
+        let deadline = begun.saturating_add(call.wait);
+        let delayed = worker.map_or(0, |worker| worker.delayed.within(deadline, done));
+        let over = done
+            .saturating_sub(deadline)
+            .saturating_sub(delayed + time_after_wait(call));
         let is_answered = call.answer != Answer::None;
         if is_answered {
             verdicts.examined(Claim::Deadlines, 1);
@@ -76,13 +80,13 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
     }
 }
 
-/// Returns how long the documentation allows the call to take.
-fn promised_time(call: &Call) -> Time {
-    match call.wait {
-        0 => ATTEMPT,
-        // Each key gets a full attempt, even if its turn comes after the wait.
-        wait if call.is_one_of_many => wait.saturating_add(ATTEMPT),
-        wait => wait.max(FIRST_ATTEMPT),
+/// Returns how long the documentation allows the call to run after its wait.
+fn time_after_wait(call: &Call) -> Time {
+    // Each key of `acquire_many` gets a full attempt, even if its turn comes after the wait.
+    if call.wait == 0 || call.is_one_of_many {
+        ATTEMPT
+    } else {
+        FIRST_ATTEMPT.saturating_sub(call.wait)
     }
 }
 

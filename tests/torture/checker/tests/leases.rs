@@ -305,6 +305,16 @@ fn a_call_that_comes_back_late_is_detected() {
     let worker = 1;
     let pause = injected_fault(1400, 3000, 7, Fault::Paused { worker });
     assert_eq!(broken(&with(&records(500, 3050), &pause)), []);
+    let many_paused = with(&many, &pause);
+    assert_eq!(broken(&with(&records(500, 4100), &many_paused)), []);
+    assert_eq!(
+        broken(&with(&records(500, 4101), &many_paused)),
+        [Claim::Deadlines]
+    );
+    let elsewhere = with(&records(500, 1650), &[stalled(1500, 1560, 2)]);
+    assert_eq!(broken(&elsewhere), [], "the machine stalled");
+    let other_paused = injected_fault(1500, 1560, 7, Fault::Paused { worker: 2 });
+    assert_eq!(broken(&with(&elsewhere, &other_paused)), [Claim::Deadlines]);
     let before_it_began = injected_fault(1005, 3000, 7, Fault::Paused { worker });
     for (done, expected) in [(3600, &[][..]), (3601, &[Claim::Deadlines])] {
         assert_eq!(
