@@ -604,15 +604,12 @@ each_holds! {
     an_owner_that_leaves_another_breaks_no_claim: TWO_MEMBERS,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_readmitted_replica_breaks_no_claim: REPLICA_WIPED,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_readmitted_owner_breaks_no_claim: OWNER_WIPED,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     an_owner_that_becomes_another_breaks_no_claim: OWNER_RESYNCED,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     an_owner_lost_twice_breaks_no_claim: WIPED_TWICE,
     a_replica_replaced_breaks_no_claim: REPLACE,
     more_replicas_break_no_claim: GROW,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     coordinators_with_different_goals_break_no_claim: RIVALS,
     #[ignore = "long: scripts/model.sh"]
     coordinators_with_one_goal_break_no_claim: ALLIES,
@@ -622,15 +619,12 @@ each_holds! {
     a_joint_phase_rolled_back_unseen_breaks_no_claim: ABORT_UNSEEN,
     a_joint_phase_rolled_back_by_two_breaks_no_claim: ABORT_TWICE,
     a_plan_outdated_breaks_no_claim: OUTDATE,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_new_owner_lost_breaks_no_claim: NEW_OWNER_WIPED,
     #[ignore = "long: scripts/model.sh"]
     a_new_owner_that_forgot_a_joint_phase_breaks_no_claim: FORGOTTEN_JOINT_PHASE,
     #[ignore = "long: scripts/model.sh"]
     an_owner_that_comes_back_breaks_no_claim: BACK,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     extends_over_a_change_break_no_claim: CARRY,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     extends_over_a_replacement_break_no_claim: REPLACE_CARRY,
     #[ignore = "minutes: scripts/model.sh"]
     extends_over_a_replacement_and_a_loss_break_no_claim: REPLACE_CARRY_WIPED,

@@ -357,13 +357,10 @@ each_holds! {
     a_failover_breaks_no_claim: FAILOVER,
     #[ignore = "minutes: scripts/model.sh"]
     a_failover_within_the_view_lease_breaks_no_claim: FAILOVER_CONFIRMED,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_with_a_lost_majority_breaks_no_claim: FAILOVER_AND_LOSS,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failover_of_the_only_node_breaks_no_claim: FAILOVER_OF_ONE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_first_start_after_a_replacement_breaks_no_claim: REPLACED_AND_FORGOTTEN,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_late_stop_of_the_old_primary_breaks_no_claim: STOPPED_LATE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failback_breaks_no_claim: FAILBACK,
@@ -376,14 +373,12 @@ each_holds! {
     a_shorter_max_ttl_at_a_snapshot_breaks_no_claim: STALE_FILE_ALONE,
     one_url_breaks_no_claim: ONE_URL,
     one_url_at_a_snapshot_breaks_no_claim: ONE_URL_ALONE,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_forced_start_breaks_no_claim: FORCED_START,
     the_url_of_a_retired_server_breaks_no_claim: RETIRED_URL,
     a_file_with_more_nodes_breaks_no_claim: LARGER_FILE,
     a_snapshot_with_fewer_nodes_breaks_no_claim: OLD_SNAPSHOT,
     one_slow_clock_breaks_no_claim: SLOW_CLOCK,
     slow_clocks_break_no_claim: SLOW_CLOCKS,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_durable_restart_breaks_no_claim: DURABLE,
     a_durable_restart_during_a_bootstrap_breaks_no_claim: DURABLE_ALONE,
 }

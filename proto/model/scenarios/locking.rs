@@ -373,7 +373,6 @@ pub(crate) const CUT_OFF: Scenario = Scenario {
 };
 
 each_holds! {
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_single_owner_keeps_every_claim: SINGLE,
     a_quorum_of_three_keeps_every_claim: QUORUM,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
@@ -381,7 +380,6 @@ each_holds! {
     #[ignore = "long: scripts/model.sh"]
     late_and_lost_answers_break_no_claim: SLOW,
     an_extend_breaks_no_claim: EXTENDS,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     extends_of_different_length_break_no_claim: LENGTHS,
     #[ignore = "long: scripts/model.sh"]
     repeated_extends_break_no_claim: REPEATS,
@@ -396,9 +394,7 @@ each_holds! {
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     vanishing_entries_leave_fences_apart: VANISH,
     forced_out_stays_out: FORCED,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     forced_out_is_free: FORCED_SLOW,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     forced_out_stays_out_after_a_late_grant: FORCED_LATE_GRANT,
     a_recreated_cluster_breaks_no_claim: REINITIALIZE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]

@@ -200,7 +200,6 @@ each_holds! {
     an_outdated_coordinator_breaks_no_claim: OUTDATED_COORDINATOR,
     an_outdated_quarantine_breaks_no_claim: OUTDATED_QUARANTINE,
     an_outdated_rival_breaks_no_claim: OUTDATED_RIVAL,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     an_outdated_single_node_breaks_no_claim: OUTDATED_SINGLE_NODE,
     a_rejoining_server_breaks_no_claim: REJOINING,
     a_missed_change_breaks_no_claim: MISSED_CHANGE,
