@@ -139,7 +139,6 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             Command::Ring(options) => options.offline,
             _ => false,
         };
-        let is_file = source.is_file();
         let given = source.checked()?;
         let config = if is_offline {
             given.clone()
@@ -147,15 +146,15 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             source.complete(given.clone()).await?
         };
         match command {
-            Command::Init(options) => init::run(&options, given, config, output).await,
+            Command::Init(options) => init::run(&options, given, config, &source, output).await,
             Command::Plan(options) => plan::run(&options, config, &source, output).await,
             Command::Apply(options) => apply::run(&options, config, output).await,
             Command::Resume(options) => resume::run(&options, config, output).await,
             Command::Abort(options) => abort::run(&options, config, output).await,
             Command::Seal(options) => seal::run(&options, config, &source, output).await,
             Command::Drain(options) => drain::run(&options, config, &source, output).await,
-            Command::Force(options) => force::run(&options, config, output).await,
-            Command::Readmit(options) => readmit::run(&options, config, is_file, output).await,
+            Command::Force(options) => force::run(&options, config, &source, output).await,
+            Command::Readmit(options) => readmit::run(&options, config, &source, output).await,
             Command::RaiseFences(options) => raise_fences::run(&options, config, output).await,
             Command::Route(options) => route::run(&options, config, output).await,
             Command::Ring(options) => ring::run(&options, &config, output).await,

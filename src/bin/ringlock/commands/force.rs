@@ -11,6 +11,7 @@ use ringlock::{Change, Config, Error, Init};
 use crate::change_run::{self, ChangeOptions};
 use crate::cluster::{Cluster, ServerReport};
 use crate::commands::init;
+use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, span};
 
 /// Printed after a force that has succeeded.
@@ -127,13 +128,14 @@ impl Options {
 pub(crate) async fn run(
     options: &Options,
     config: Config,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     if config.has_only_seeds() {
         output.note(WITHOUT_FILE);
     }
     let cluster = Cluster::new(&config)?;
-    let code = force(options, config, output).await?;
+    let code = force(options, config, source, output).await?;
     if let Ok(snapshot) = cluster.snapshot().await {
         for warning in snapshot.unrecorded_moves() {
             output.note(&warning);
@@ -144,7 +146,12 @@ pub(crate) async fn run(
     Ok(code)
 }
 
-async fn force(options: &Options, config: Config, output: Output) -> Result<ExitCode, Failure> {
+async fn force(
+    options: &Options,
+    config: Config,
+    source: &ConfigSource,
+    output: Output,
+) -> Result<ExitCode, Failure> {
     let names = options.abandon.join(", ");
     if !options.is_promised {
         let message = format!(
@@ -158,7 +165,7 @@ async fn force(options: &Options, config: Config, output: Output) -> Result<Exit
     }
     if let Some(left) = options.left_without_view(&config).await? {
         output.note(RECREATING);
-        let view = init::connect(left.for_force(), output)
+        let view = init::connect(left.for_force(), source, output)
             .await
             .map_err(|failure| failure.next(REPEAT))?
             .view();

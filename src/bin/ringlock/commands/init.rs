@@ -84,6 +84,7 @@ pub(crate) async fn run(
     options: &Options,
     mut given: Config,
     mut config: Config,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     refuse_memory(&config)?;
@@ -99,7 +100,7 @@ pub(crate) async fn run(
         return report_unchanged(&served, output);
     }
     config.router.init = if options.now { Init::Now } else { Init::Wait };
-    let router = connect(config.clone(), output).await?;
+    let router = connect(config.clone(), source, output).await?;
     let view = router.view();
     // Another process may have finished the bootstrap with its own settings.
     check_key_prefix(&config, &view)?;
@@ -174,19 +175,25 @@ pub(crate) fn report_initialized(view: &View, output: Output) -> Result<ExitCode
 }
 
 /// Connects, and shows the progress of the bootstrap that this may need.
-pub(crate) async fn connect(config: Config, output: Output) -> Result<Router, Failure> {
-    connect_with(config, |builder| builder, output).await
+pub(crate) async fn connect(
+    config: Config,
+    source: &ConfigSource,
+    output: Output,
+) -> Result<Router, Failure> {
+    connect_with(config, source, |builder| builder, output).await
 }
 
 /// Like [`connect`], but lets `adjust` change the builder.
 pub(crate) async fn connect_with(
     config: Config,
+    source: &ConfigSource,
     adjust: impl FnOnce(RouterBuilder) -> RouterBuilder,
     output: Output,
 ) -> Result<Router, Failure> {
     let mut interrupts = Interrupts::listen()?;
     let reporter = Mutex::new(WaitReporter {
         reporter: ProgressReporter::new(output),
+        init_command: source.qualify("ringlock init --now"),
         throwaway_advice: Some(config.throwaway_advice()),
     });
     let builder = adjust(config.into()).on_progress(move |progress| {
@@ -248,6 +255,7 @@ fn check_key_prefix(config: &Config, view: &View) -> Result<(), Failure> {
 /// Explains a bootstrap's wait once, and then shows the time left.
 struct WaitReporter {
     reporter: ProgressReporter,
+    init_command: String,
     /// `None` once the wait has been explained.
     throwaway_advice: Option<String>,
 }
@@ -262,10 +270,7 @@ impl WaitReporter {
         };
         let advice = self.throwaway_advice.take_if(|_| !left.is_zero());
         if let Some(advice) = advice {
-            // Without the options, that command could initialize another cluster.
-            let text = progress
-                .explain("ringlock init --now", &advice)
-                .replace("--now`", "--now` with the same options");
+            let text = progress.explain(&self.init_command, &advice);
             self.reporter.introduce(&text, WAIT_MESSAGE);
         }
         self.reporter.report(WAIT_MESSAGE, Some(left));

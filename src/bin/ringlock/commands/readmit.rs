@@ -13,6 +13,7 @@ use serde::Serialize;
 use self::recovery::{POLL_INTERVAL, Recovery};
 use crate::change_run::{ChangeOptions, change_failure};
 use crate::cluster::{Cluster, State};
+use crate::config_source::ConfigSource;
 use crate::connection::{connect, refuse_memory, warn_if_outdated};
 use crate::init_policy;
 use crate::interrupts::Interrupts;
@@ -75,13 +76,13 @@ struct UnavailableNode {
 pub(crate) async fn run(
     options: &Options,
     mut config: Config,
-    is_file: bool,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     refuse_memory(&config)?;
     let reported = if options.wait {
         config.router.init = init_policy::resolve(config.router.init, false)?;
-        readmit(options, &config, is_file, output).await?
+        readmit(options, &config, source, output).await?
     } else {
         poll(options, &config).await?
     };
@@ -104,16 +105,16 @@ pub(crate) async fn run(
 async fn readmit(
     options: &Options,
     config: &Config,
-    is_file: bool,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<Readmitted, Failure> {
     let may_bootstrap = config.router.init != Init::Never;
     let patience = options.change_options.blocked_timeout();
-    let mut recovery = Recovery::new(config, is_file, patience, output);
+    let mut recovery = Recovery::new(config, source, patience, output);
     recovery.wait_for_servers(&options.nodes).await?;
     let has_connected = recovery.bootstrap_if_lost().await?;
     let first = poll(options, config).await?;
-    if is_file && may_bootstrap && !has_connected {
+    if source.is_file() && may_bootstrap && !has_connected {
         warn_if_outdated(config.clone(), output).await;
     }
     if first.out.is_empty() && !first.has_failover {

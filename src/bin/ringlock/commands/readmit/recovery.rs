@@ -11,6 +11,7 @@ use ringlock::{Config, Init, RouterBuilder};
 use crate::cluster::addresses::has_intact_majority;
 use crate::cluster::{Cluster, ClusterSnapshot, Inspection, ViewState};
 use crate::commands::init;
+use crate::config_source::ConfigSource;
 use crate::connection::{INIT_ADVICE, connect};
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
@@ -21,7 +22,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Watches a cluster, and bootstraps it when it has lost its majority.
 pub(super) struct Recovery<'a> {
     config: &'a Config,
-    is_file: bool,
+    source: &'a ConfigSource,
     /// How long a server may block a step.
     patience: Duration,
     output: Output,
@@ -32,13 +33,13 @@ pub(super) struct Recovery<'a> {
 impl<'a> Recovery<'a> {
     pub(super) fn new(
         config: &'a Config,
-        is_file: bool,
+        source: &'a ConfigSource,
         patience: Duration,
         output: Output,
     ) -> Self {
         Self {
             config,
-            is_file,
+            source,
             patience,
             output,
             last_view: None,
@@ -106,14 +107,16 @@ impl<'a> Recovery<'a> {
             return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
         }
         let mut seen = (snapshot.server_reports.iter()).filter_map(|it| it.seen.as_ref().ok());
-        if !self.is_file && self.last_view.is_none() && !seen.any(Inspection::has_document) {
+        if !self.source.is_file() && self.last_view.is_none() && !seen.any(Inspection::has_document)
+        {
             // D12: the URLs may name only some of the nodes.
             let message = "no view is known, so no node can be readmitted";
             return Err(Failure::new(Exit::Failed, message).next(INIT_ADVICE));
         }
         let last_view = self.last_view.take().map(Arc::unwrap_or_clone);
         let recovering = |builder: RouterBuilder| builder.recovering(last_view, self.patience);
-        let router = init::connect_with(self.config.clone(), recovering, self.output).await?;
+        let router =
+            init::connect_with(self.config.clone(), self.source, recovering, self.output).await?;
         self.last_view = Some(router.view());
         // Only the remembered view may have led to the cluster. The router then stores it on the
         // configured servers (M1), for the next steps and for later runs.
