@@ -267,7 +267,7 @@ impl Acquire {
     /// Sets the maximum time to keep trying. Defaults to `router.wait`. [`Duration::ZERO`] makes a
     /// single attempt, like [`Router::try_acquire`](crate::Router::try_acquire), but wraps its error
     /// in [`Error::TimedOut`]. The first attempt gets 50 ms for its replies, even if the wait is
-    /// shorter.
+    /// shorter. With a slow server, a call can return up to 50 ms after its wait.
     ///
     /// Routers are [served in order](crate::guide::locking#waiting-and-fairness), within these
     /// limits:
