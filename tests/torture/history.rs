@@ -107,6 +107,8 @@ pub(crate) enum Action {
     /// The process (or its runtime) did not run from `from` to the record's
     /// time: it is not responsible for anything that was due then.
     Stalled { from: Time },
+    /// A thread of the worker waited for a CPU, for as long as from `from` to the record's time.
+    WaitedForCpu { from: Time },
     /// The worker's router moved to another view.
     Moved { epoch: u32 },
 

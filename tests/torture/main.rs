@@ -12,6 +12,7 @@
 mod anchors;
 mod changer;
 mod checker;
+mod cpu_waits;
 mod decisions;
 mod deployment;
 mod documents;

@@ -8,6 +8,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::task::JoinSet;
 
+use crate::cpu_waits;
 use crate::decisions::with_poll_times;
 use crate::log::Log;
 use crate::process::{self, Reported};
@@ -28,6 +29,7 @@ pub(crate) async fn work(reported: Reported, log: Arc<Log>, is_over: Arc<AtomicB
         return;
     };
     tokio::spawn(process::beat(Arc::clone(&log), router.clone()));
+    cpu_waits::watch(Arc::clone(&log));
     let data = redis_store::connect(&reported.sockets).await;
     let recorder = Arc::new(Recorder::new(
         &reported,

@@ -113,7 +113,9 @@ impl Call {
 pub(super) struct Worker {
     /// The periods in which the worker did not run.
     pub(super) away: Spans,
-    /// Those periods, and the ones in which the machine stalled another process.
+    /// Those periods, and the ones in which one of its threads waited for a CPU.
+    pub(super) without_cpu: Spans,
+    /// All of those, and the periods in which the machine stalled another process.
     pub(super) delayed: Spans,
     pub(super) killed_at: Option<Time>,
     /// The time of the worker's last record.

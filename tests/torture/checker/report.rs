@@ -126,6 +126,7 @@ impl Counts {
             Action::Ended { .. }
             | Action::IsOneOfMany { .. }
             | Action::Stalled { .. }
+            | Action::WaitedForCpu { .. }
             | Action::HeldDocument { .. }
             | Action::Stored { .. }
             | Action::Moved { .. }

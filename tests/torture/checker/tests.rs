@@ -123,6 +123,10 @@ fn ended(at: Time, call_id: CallId) -> Record {
     call_record(at, call_id, Action::Ended { call_id })
 }
 
+fn waited_for_cpu(from: Time, to: Time, worker: u32) -> Record {
+    by(to, worker, Action::WaitedForCpu { from: from * MS })
+}
+
 fn stalled(from: Time, to: Time, worker: u32) -> Record {
     by(to, worker, Action::Stalled { from: from * MS })
 }

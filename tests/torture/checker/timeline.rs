@@ -49,6 +49,7 @@ struct Reading<'a> {
     sets: HashMap<&'a [String], u32>,
     sorted: HashMap<Vec<u32>, u32>,
     away: BTreeMap<u32, Vec<(Time, Time)>>,
+    cpu_waits: BTreeMap<u32, Vec<(Time, Time)>>,
     /// Each stall, with its process.
     stalls: Vec<(u32, (Time, Time))>,
     /// For each node, when it was last inspected, and the gaps.
@@ -148,6 +149,10 @@ impl<'a> Timeline<'a> {
                 let away = reading.away.entry(record.by).or_default();
                 away.push((*from, at));
                 reading.stalls.push((record.by, (*from, at)));
+            }
+            Action::WaitedForCpu { from } => {
+                let waits = reading.cpu_waits.entry(record.by).or_default();
+                waits.push((*from, at));
             }
             Action::Observed { node, .. } => {
                 // A node that does not answer the observer delays other requests
@@ -377,8 +382,11 @@ impl<'a> Timeline<'a> {
             self.workers.entry(by).or_default().away = away.into_iter().collect();
         }
         let machine_stalls = self.machine_stalls(&reading.stalls);
-        for worker in self.workers.values_mut() {
-            worker.delayed = worker.away.iter().chain(machine_stalls.iter()).collect();
+        for (by, worker) in &mut self.workers {
+            let cpu_waits = reading.cpu_waits.remove(by).unwrap_or_default();
+            worker.without_cpu = worker.away.iter().chain(cpu_waits).collect();
+            let without_cpu = worker.without_cpu.iter();
+            worker.delayed = without_cpu.chain(machine_stalls.iter()).collect();
         }
         for call in &mut self.calls {
             call.killed_at = self
@@ -434,8 +442,9 @@ impl<'a> Timeline<'a> {
 
     /// How long the worker ran from `from` to `to`.
     pub(super) fn running(&self, by: u32, from: Time, to: Time) -> Time {
-        let away = self.workers.get(&by).map_or(0, |w| w.away.within(from, to));
-        to.saturating_sub(from).saturating_sub(away)
+        let worker = self.workers.get(&by);
+        let without_cpu = worker.map_or(0, |worker| worker.without_cpu.within(from, to));
+        to.saturating_sub(from).saturating_sub(without_cpu)
     }
 
     /// Whether the worker did not run at some moment from `from` to `to`.

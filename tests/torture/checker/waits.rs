@@ -6,7 +6,8 @@ use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{MS, SECOND, Time};
 
-/// How late a call may return, counting only time in which neither its worker nor the machine stalled.
+/// How late a call may return, counting only time in which its worker had a CPU and the machine did not
+/// stall. Half of it is the time that an identity check may take after the wait (C5).
 const LATE: Time = 100 * MS;
 
 /// How long after its record a call may start, counting only time in which its worker ran.

@@ -169,6 +169,14 @@ fn a_stopped_process_cannot_be_reported() {
         broken(&with(&late, &[stalled(1980, 2180, 2)])),
         [Claim::Loss]
     );
+    for (to, worker, expected) in [
+        (2150, 1, &[][..]),
+        (2149, 1, &[Claim::Loss]),
+        (2180, 2, &[Claim::Loss]),
+    ] {
+        let wait = waited_for_cpu(1980, to, worker);
+        assert_eq!(broken(&with(&late, &[wait])), expected);
+    }
     let pause = |to| injected_fault(1980, to, 7, Fault::Paused { worker: 1 });
     assert_eq!(broken(&with(&late, &pause(2150))), []);
     assert_eq!(broken(&with(&late, &pause(2149))), [Claim::Loss]);
@@ -315,6 +323,14 @@ fn a_call_that_comes_back_late_is_detected() {
     assert_eq!(broken(&elsewhere), [], "the machine stalled");
     let other_paused = injected_fault(1500, 1560, 7, Fault::Paused { worker: 2 });
     assert_eq!(broken(&with(&elsewhere, &other_paused)), [Claim::Deadlines]);
+    for (to, worker, expected) in [
+        (1550, 1, &[][..]),
+        (1549, 1, &[Claim::Deadlines]),
+        (1560, 2, &[Claim::Deadlines]),
+    ] {
+        let wait = waited_for_cpu(1500, to, worker);
+        assert_eq!(broken(&with(&records(500, 1650), &[wait])), expected);
+    }
     let before_it_began = injected_fault(1005, 3000, 7, Fault::Paused { worker });
     for (done, expected) in [(3600, &[][..]), (3601, &[Claim::Deadlines])] {
         assert_eq!(
