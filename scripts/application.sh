@@ -67,7 +67,7 @@ start_server() {
   server_pid=$!
   trap 'kill "$server_pid" 2>/dev/null; rm -r "$server_directory"' EXIT
   for _ in {1..100}; do
-    if grep -q 'Ready to accept' "$server_directory/log"; then return; fi
+    if grep -qs 'Ready to accept' "$server_directory/log"; then return; fi
     sleep 0.1
   done
   cat "$server_directory/log" >&2
