@@ -82,6 +82,10 @@ impl Process {
         if let Some(update) = self.transition.timer_update(now) {
             self.transition.on_timers(now, nodes.ask(second, &update));
         }
+        // A member that serves has answered lock requests too.
+        for node in (0..polls.len()).filter(|&it| polls[it].contact == Contact::Serving) {
+            self.detector.on_reply(name(node), now);
+        }
         self.detector.on_poll(&view, now, polls);
         if mutant != Some(Mutant::NoBackOff) {
             self.detector
@@ -191,9 +195,9 @@ fn bad_links_eject_nothing(mutant: Option<Mutant>, plan: Plan) -> bool {
 
 /// The other routers poll only every few seconds, so the link can heal before they have seen its alarm.
 fn a_flapping_link_uses_few_epochs(mutant: Option<Mutant>, plan: Plan) -> bool {
-    let is_bounded = |(outage, interval): (u8, u8)| {
+    let is_bounded = |outage: u8, interval: u8, first_poll: u8| {
         let views = run_with_lives(mutant, plan, SECONDS, |second, router, node| {
-            if router > 0 && second % interval > 0 {
+            if router > 0 && second % interval > 0 || router == 0 && second < first_poll {
                 None
             } else if (router, node) == (0, 0) && second % 10 >= 10 - outage {
                 Some(MemberPoll::SILENT)
@@ -207,7 +211,9 @@ fn a_flapping_link_uses_few_epochs(mutant: Option<Mutant>, plan: Plan) -> bool {
     (4..9)
         .flat_map(|outage| [(outage, 2), (outage, 3)])
         .filter(|&(outage, interval)| outage > interval + 1)
-        .all(is_bounded)
+        // A busy router skips its polls until the link fails.
+        .flat_map(|(outage, interval)| [0, 10 - outage].map(|first| (outage, interval, first)))
+        .all(|(outage, interval, first_poll)| is_bounded(outage, interval, first_poll))
 }
 
 /// The router that raises the alarm exits soon afterward.

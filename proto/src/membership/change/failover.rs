@@ -96,7 +96,9 @@ struct History {
     poll: MemberPoll,
     /// Since when it has either failed in every poll, or in none.
     since: Instant,
-    /// The last period in which it did not fail, once that has ended.
+    /// When the latest request that it has answered was sent.
+    replied_at: Instant,
+    /// The last period in which it did not fail, once that has ended. It is empty if the first poll failed.
     worked: Option<Range<Instant>>,
     /// How often this router has recently seen it return after a failure that outlasted the patience.
     outages: u32,
@@ -115,11 +117,11 @@ impl Detector {
         }
     }
 
-    /// Records that the member `name` has answered some request that was sent `at` that time.
+    /// Records that the member `name` has answered some request that was sent `at` that time. If the next
+    /// poll misses the member, its silence counts from then.
     pub fn on_reply(&mut self, name: &str, at: Instant) {
-        let member = self.members.get_mut(name);
-        if let Some(member) = member.filter(|it| it.poll.contact == Contact::Silent) {
-            member.since = member.since.max(at);
+        if let Some(member) = self.members.get_mut(name) {
+            member.replied_at = at;
         }
     }
 
@@ -133,7 +135,8 @@ impl Detector {
             let member = self.members.entry(node.name.clone()).or_insert(History {
                 poll,
                 since: at,
-                worked: None,
+                replied_at: Instant::default(),
+                worked: poll.contact.fails().then_some(at..at),
                 outages: 0,
             });
             if !does_time_count && member.poll.contact.fails() {
@@ -377,14 +380,15 @@ impl History {
         if has_failed != poll.contact.fails() {
             if has_failed {
                 self.outages += u32::from(at > self.since + patience);
-                self.worked.get_or_insert(self.since..self.since);
             } else {
                 self.worked = Some(self.since..at);
             }
             self.since = at;
         }
-        if poll.contact == Contact::Sealed {
-            self.outages = 0;
+        match poll.contact {
+            Contact::Silent => self.since = self.since.max(self.replied_at),
+            Contact::Sealed => self.outages = 0,
+            _ => {}
         }
     }
 }
