@@ -210,8 +210,15 @@ fn a_subscriber_can_spawn_tasks(stage: &Stage) {
     set_global_default(log).unwrap();
     runtime().block_on(async {
         let _router = connect(stage).await;
-        let first = ("connected".into(), Handle::current().id());
-        assert_eq!(lines.recv().await, Some(first));
+        // `connected` comes from ringlock's thread. The tasks of later events can overtake its task.
+        loop {
+            let line = tokio::time::timeout(TEST_TIMEOUT, lines.recv()).await;
+            let (event, runtime) = line.expect("no task has sent `connected`").unwrap();
+            assert_eq!(runtime, Handle::current().id());
+            if event == "connected" {
+                break;
+            }
+        }
     });
 }
 
