@@ -1,47 +1,11 @@
-//! The scenes with exclusive locks on free keys.
+//! The scenes about a lone caller, an idle router and held leases.
 
 use std::time::{Duration, Instant};
 
 use ringlock::{Error, Router};
-use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-const WARM_UP: Duration = Duration::from_millis(300);
-const TURN: Duration = Duration::from_millis(1_200);
-
-/// Returns the calls of `scope` per second.
-pub(crate) async fn throughput(router: Router, tasks: usize) -> f64 {
-    let start = Instant::now() + WARM_UP;
-    let lock_in_a_loop = |task| {
-        let router = router.clone();
-        async move {
-            let mut keys: Vec<_> = (0..64).map(|it| (format!("{task}/{it}"), None)).collect();
-            let (mut calls, mut counted) = (0, 0);
-            loop {
-                let (key, previous) = &mut keys[calls % 64];
-                let fence = router.scope(&*key, async |lease| Ok::<_, Error>(lease.fence()));
-                let fence = fence.await.unwrap();
-                assert!(
-                    previous.replace(fence) < Some(fence),
-                    "a fencing token fell"
-                );
-                calls += 1;
-                match Instant::now() {
-                    now if now > start + TURN => return (calls, counted),
-                    now => counted += u32::from(now > start),
-                }
-            }
-        }
-    };
-    let counts = (0..tasks)
-        .map(lock_in_a_loop)
-        .collect::<JoinSet<_>>()
-        .join_all()
-        .await;
-    let calls: usize = counts.iter().map(|it| it.0).sum();
-    assert_eq!(router.stats().granted, calls as u64, "grants by the server");
-    f64::from(counts.iter().map(|it| it.1).sum::<u32>()) / TURN.as_secs_f64()
-}
+use crate::throughput::{TURN, WARM_UP};
 
 /// Returns the median wait for a lock at 1,000 locks a second, in microseconds.
 pub(crate) async fn median_wait(router: Router) -> f64 {

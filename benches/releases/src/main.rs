@@ -1,6 +1,6 @@
 //! Compares two builds of this program, which differ in their version of ringlock.
 //!
-//! Each turn has new servers and a new process, which prints one figure or fails its own checks.
+//! Each turn has new servers and a new process, which prints its figures or fails its own checks.
 
 #![allow(clippy::print_stdout, reason = "it reports")]
 #![allow(
@@ -12,6 +12,7 @@
 mod locks;
 mod passing;
 mod permits;
+mod throughput;
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -20,19 +21,22 @@ use ringlock::{Init, Router, RouterBuilder};
 use ringlock_servers::process::{ServerProcess, free_port};
 use ringlock_servers::proxy::{Mode, Proxy};
 
+use crate::throughput::Pattern::{self, Contended, SelectsOnLost, Stream, Tasks};
+
 const HOST: &str = "127.0.0.1";
 
 /// The variable that makes a turn use `on_current_runtime`.
 const ON_CURRENT_RUNTIME: &str = "RINGLOCK_BENCH_CURRENT_RUNTIME";
 
+/// The variable that makes a turn use [`Tasks`] instead of its scene's pattern.
+const SEPARATE_TASKS: &str = "RINGLOCK_BENCH_SEPARATE_TASKS";
+
 #[derive(Clone, Copy)]
 enum Load {
-    Scope {
-        tasks: usize,
-    },
-    Sharded {
-        tasks: usize,
-    },
+    /// This many calls in flight, each on all servers.
+    Scope(Pattern, usize),
+    /// This many calls in flight, each on one server.
+    Sharded(Pattern, usize),
     Wait,
     Idle,
     Leases,
@@ -46,21 +50,23 @@ enum Load {
     Passing,
 }
 
-/// The name, the unit, the servers, the rounds and the load of each scene.
-const SCENES: [(&str, &str, usize, usize, Load); 16] = [
-    ("scope-1", "locks/s", 1, 7, Load::Scope { tasks: 1 }),
-    ("scope-16", "locks/s", 1, 7, Load::Scope { tasks: 16 }),
-    ("scope-256", "locks/s", 1, 7, Load::Scope { tasks: 256 }),
-    ("quorum-32", "locks/s", 3, 5, Load::Scope { tasks: 32 }),
-    ("quorum-256", "locks/s", 3, 5, Load::Scope { tasks: 256 }),
-    ("sharded-256", "locks/s", 5, 5, Load::Sharded { tasks: 256 }),
-    (
-        "sharded-2048",
-        "locks/s",
-        10,
-        5,
-        Load::Sharded { tasks: 2048 },
-    ),
+/// The units of the scenes that measure throughput.
+const RATE: &str = "locks/s, µs of client CPU per lock";
+
+/// The name, the units, the servers, the rounds and the load of each scene.
+const SCENES: [(&str, &str, usize, usize, Load); 21] = [
+    ("scope-1", RATE, 1, 7, Load::Scope(Tasks, 1)),
+    ("scope-16", RATE, 1, 7, Load::Scope(Tasks, 16)),
+    ("scope-256", RATE, 1, 7, Load::Scope(Tasks, 256)),
+    ("quorum-32", RATE, 3, 5, Load::Scope(Tasks, 32)),
+    ("quorum-256", RATE, 3, 5, Load::Scope(Tasks, 256)),
+    ("sharded-256", RATE, 5, 5, Load::Sharded(Tasks, 256)),
+    ("sharded-2048", RATE, 10, 5, Load::Sharded(Tasks, 2048)),
+    ("stream-256", RATE, 1, 7, Load::Scope(Stream, 256)),
+    ("stream-quorum", RATE, 3, 5, Load::Scope(Stream, 256)),
+    ("stream-sharded", RATE, 5, 5, Load::Sharded(Stream, 256)),
+    ("lost-256", RATE, 1, 7, Load::Scope(SelectsOnLost, 256)),
+    ("contended-256", RATE, 1, 7, Load::Scope(Contended, 256)),
     ("wait", "µs", 1, 5, Load::Wait),
     ("idle", "wake-ups/s", 1, 1, Load::Idle),
     ("leases", "leases kept", 3, 3, Load::Leases),
@@ -95,7 +101,7 @@ fn main() {
     match &arguments[..] {
         [_, mode, scene, urls @ ..] if mode == "turn" => {
             let (.., load) = SCENES.into_iter().find(|it| it.0 == scene).unwrap();
-            measure(load, urls).inspect(|figure| println!("{figure}"));
+            measure(load, urls).iter().for_each(|it| println!("{it}"));
         }
         [latest, mode, earlier, wanted @ ..] if mode == "compare" => {
             compare(earlier, latest, wanted)
@@ -117,45 +123,54 @@ fn compare(earlier: &str, latest: &str, wanted: &[String]) {
             continue;
         }
         let mut contenders = vec![
-            ("earlier commit", earlier, false),
-            ("this checkout", latest, false),
+            ("earlier commit", earlier, None),
+            ("this checkout", latest, None),
         ];
-        if matches!(load, Load::Scope { .. } | Load::Sharded { .. } | Load::Wait) {
-            contenders.push(("on_current_runtime", latest, true));
+        if matches!(load, Load::Scope(..) | Load::Sharded(..) | Load::Wait) {
+            contenders.push(("on_current_runtime", latest, Some(ON_CURRENT_RUNTIME)));
+        }
+        let has_pattern = matches!(load, Load::Scope(it, _) | Load::Sharded(it, _) if it != Tasks);
+        if has_pattern {
+            contenders.push(("separate tasks", latest, Some(SEPARATE_TASKS)));
         }
         let mut outputs = vec![Vec::new(); contenders.len()];
         for round in 0..rounds {
             for index in (0..contenders.len()).map(|it| (it + round) % contenders.len()) {
-                let (_, program, uses_option) = contenders[index];
+                let (_, program, variable) = contenders[index];
                 let mut command = Command::new(program);
                 command
                     .args(["turn", scene])
-                    .envs(uses_option.then_some((ON_CURRENT_RUNTIME, "1")));
+                    .envs(variable.map(|it| (it, "1")));
                 outputs[index].push(turn(command, servers, load));
             }
         }
         println!("{scene} ({unit}; rounds: {rounds})");
-        let parse = |outputs: &[String]| -> Vec<f64> {
-            outputs
-                .iter()
-                .map(|it| it.trim().parse().unwrap())
-                .collect()
-        };
         for ((name, ..), own) in contenders.iter().zip(&outputs) {
             if matches!(load, Load::Passing) {
                 print!("  {name}\n{}", own.concat());
-                continue;
+            } else {
+                print_row(name, own, &outputs[0]);
             }
-            let (mut own, earlier) = (parse(own), parse(&outputs[0]));
-            let mut ratios: Vec<_> = own.iter().zip(earlier).map(|(a, b)| a / b).collect();
-            let (figure, ratio) = (median(&mut own), median(&mut ratios));
-            println!(
-                "  {name:20} {figure:9.1}   ratio {ratio:.2} ({:.2} to {:.2})",
-                ratios[0],
-                ratios[rounds - 1]
-            );
+        }
+        if has_pattern {
+            print_row("this against tasks", &outputs[1], &outputs[3]);
         }
     }
+}
+
+/// Prints the median of each figure in the turns `own`, and of its ratio to `baseline` in the same round.
+fn print_row(name: &str, own: &[String], baseline: &[String]) {
+    print!("  {name:20}");
+    for line in 0..own[0].lines().count() {
+        let figure = |turn: &String| turn.lines().nth(line).unwrap().parse::<f64>().unwrap();
+        let mut own: Vec<_> = own.iter().map(figure).collect();
+        let pairs = own.iter().zip(baseline);
+        let mut ratios: Vec<_> = pairs.map(|(a, b)| a / figure(b)).collect();
+        let (figure, ratio) = (median(&mut own), median(&mut ratios));
+        let (low, high) = (ratios[0], ratios[ratios.len() - 1]);
+        print!(" {figure:9.1}   ratio {ratio:.2} ({low:.2} to {high:.2})");
+    }
+    println!();
 }
 
 /// Runs `command` on new servers, and returns what it prints.
@@ -187,14 +202,17 @@ fn turn(mut command: Command, servers: usize, load: Load) -> String {
 }
 
 #[tokio::main(worker_threads = 2)]
-async fn measure(load: Load, urls: &[String]) -> Option<f64> {
+async fn measure(load: Load, urls: &[String]) -> Vec<f64> {
     let connect = async || builder(urls).connect().await.unwrap();
-    Some(match load {
-        Load::Scope { tasks } => {
+    let pattern = |own| std::env::var_os(SEPARATE_TASKS).map_or(own, |_| Tasks);
+    vec![match load {
+        Load::Scope(own, calls) => {
             let router = builder(urls).replicas(urls.len()).connect().await.unwrap();
-            locks::throughput(router, tasks).await
+            return throughput::measure(router, pattern(own), calls).await;
         }
-        Load::Sharded { tasks } => locks::throughput(connect().await, tasks).await,
+        Load::Sharded(own, calls) => {
+            return throughput::measure(connect().await, pattern(own), calls).await;
+        }
         Load::Wait => tokio::spawn(locks::median_wait(connect().await))
             .await
             .unwrap(),
@@ -204,9 +222,9 @@ async fn measure(load: Load, urls: &[String]) -> Option<f64> {
         Load::Burst { routers } => permits::recovery_time(urls, routers).await,
         Load::Passing => {
             passing::report(urls).await;
-            return None;
+            return Vec::new();
         }
-    })
+    }]
 }
 
 fn builder(urls: &[String]) -> RouterBuilder {
