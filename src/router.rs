@@ -560,7 +560,7 @@ impl Router {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn drained(&self) -> bool {
-        let _resume = Resume::on_return();
+        let _resume = Resume::after_events();
         self.leases.drained().await
     }
 
@@ -604,7 +604,7 @@ impl Router {
     /// A dropped call has still closed the router. It revokes nothing before its timeout.
     #[doc(alias = "close")]
     pub async fn graceful_shutdown(&self, timeout: Duration) -> ShutdownReport {
-        let _resume = Resume::on_return();
+        let _resume = Resume::after_events();
         let report = self.leases.graceful_shutdown(timeout).await;
         self.finish_first_steps().await;
         report
@@ -622,7 +622,7 @@ impl Router {
     /// # Cancel safety
     /// A dropped call has still closed the router.
     pub async fn shutdown(self) -> bool {
-        let _resume = Resume::on_return();
+        let _resume = Resume::after_events();
         let is_released = self.leases.shutdown().await;
         self.finish_first_steps().await;
         is_released

@@ -1,6 +1,7 @@
 //! Runs the calls of a blocking router on the thread of its background tasks.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::sync::mpsc;
 
 use futures_util::future::BoxFuture;
@@ -8,11 +9,11 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::error::Error;
-use crate::lease::resume::return_to_caller;
+use crate::lease::resume::{Resume, return_to_caller};
 use crate::router::connector::Connector;
 use crate::router::{Router, RouterBuilder};
 use crate::runtime::executor::Executor;
-use crate::runtime::helper;
+use crate::runtime::{helper, log};
 
 /// An async router and the executor of its calls.
 pub(super) struct BackgroundRuntime {
@@ -24,6 +25,7 @@ impl BackgroundRuntime {
     /// Creates a router that has connected.
     pub(super) fn connect(builder: RouterBuilder) -> Result<Self, Error> {
         let (connector, router, executor) = create(builder)?;
+        let _resume = Resume::after_events();
         run_on(&executor, connector.connect_in_task())??;
         Ok(Self { router, executor })
     }
@@ -72,19 +74,26 @@ fn run_on<T: Send + 'static>(
 
 /// Not generic, because a blocking channel takes much code for each type.
 #[expect(clippy::disallowed_methods, reason = "runs on its caller")]
-fn run_boxed(executor: &Executor, work: BoxFuture<'static, ()>) -> Result<(), Error> {
+fn run_boxed(executor: &Executor, mut work: BoxFuture<'static, ()>) -> Result<(), Error> {
     // A call from a custom node would wait for its own thread.
     if Handle::try_current().is_ok_and(|runtime| runtime.id() == executor.runtime().id()) {
         return Err(Error::Closed);
     }
     let (sender, receiver) = mpsc::sync_channel(1);
     executor.spawn(async move {
+        let mut last_event = 0;
+        poll_fn(|context| {
+            let (polled, event) = log::track(|| work.as_mut().poll(context));
+            last_event = last_event.max(event);
+            polled
+        })
+        .await;
         // The future is dropped before the caller wakes, so that the caller finds the future's
         // references to a guard gone.
-        work.await;
-        let _ = sender.send(());
+        drop(work);
+        let _ = sender.send(last_event);
     });
-    let ended = receiver.recv();
+    let ended = receiver.recv().map(log::add_own);
     return_to_caller();
     ended.map_err(|_| Error::Closed)
 }

@@ -307,6 +307,11 @@ impl Guard {
     pub async fn extend_to(&self, ttl: Duration) -> Result<(), Error> {
         self.lifecycle().check_tasks()?;
         let _resume = Resume::on_return();
+        let extended = self.extend_with_restarts(ttl).await;
+        extended.inspect_err(|_| self.lease.own_events())
+    }
+
+    async fn extend_with_restarts(&self, ttl: Duration) -> Result<(), Error> {
         let lease = &self.lease;
         let lost = |reason| {
             let key = lease.key.clone();
@@ -441,7 +446,8 @@ impl Guard {
     /// Like `release`, but also returns the reason if the lease had already ended.
     pub(crate) async fn release_with_loss(self) -> Result<(Released, Option<Loss>), Error> {
         self.lifecycle().check_origin()?;
-        Ok(resume(pin!(self.end())).await)
+        let mut end = pin!(self.end());
+        Ok(poll_fn(|context| resume(end.as_mut().poll(context))).await)
     }
 
     /// Ends the lease for this holder. Returns the reason if it had already ended, and whether this
@@ -470,6 +476,7 @@ impl Guard {
         };
         // A lease that has ended locally is too late, even if the nodes still had its entries.
         if loss.is_some() {
+            lease.own_events();
             return (Released::TooLate, loss);
         }
         match outcome {
@@ -505,7 +512,9 @@ impl Drop for Guard {
         if self.attempts > 0 {
             // The runtime must be known before the release starts, and may have to wait right after.
             self.leases.executor.flush_at_exit(|| false);
-            self.leave(clock::now());
+            if self.leave(clock::now()).0.is_some() {
+                self.lease.own_events();
+            }
             self.leases.flush_at_exit();
             return_to_caller();
         }

@@ -1,117 +1,83 @@
 //! How every public future resumes its caller.
 //!
 //! A tokio worker keeps the task that it has woken last in its *LIFO slot*, from which no other worker
-//! can steal. The slot may be full when a caller resumes: the call has woken another caller, or it was
-//! itself woken from another thread and has overtaken the slot. If the caller then blocked, that task
-//! would stall. So the call spawns an empty task, which pushes it out to a queue that others can reach.
-//! Yielding would do too, but a ready result, such as the loss of a lease, must not be held back.
+//! can steal. If the caller blocked now, that task would stall. So a call that may have left a task there
+//! spawns an empty one, which pushes it out to a queue that others can reach. Yielding would do too, but
+//! a ready result, such as the loss of a lease, must not be held back.
 //!
 //! A caller that is not one of several workers is typically `main` or a test. It may exit, or check
-//! its telemetry, right after the call. So it first lets the log and the metrics catch up.
-//!
-//! A task that has yielded on the same worker can still stall: tokio wakes it only when that worker is idle.
+//! its telemetry, right after the call. So it first waits for the call's events, and reports the metrics.
 
-use std::cell::Cell;
 use std::fmt;
-use std::future::poll_fn;
-use std::mem::take;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
 
 use crate::runtime::fork::ProcessOrigin;
-use crate::runtime::{helper, wake};
+use crate::runtime::{helper, log, wake};
 use crate::telemetry::handles;
 
-thread_local! {
-    /// Set while a public future is polled. Those inside it, as for each key of a set, leave the work to it.
-    static IS_NESTED: Cell<bool> = const { Cell::new(false) };
+/// Prepares the current thread for the application's code, which may block it.
+#[inline]
+pub(crate) fn return_to_caller() {
+    prepare_thread(true);
 }
 
-/// Awaits `work`, and resumes the caller.
-pub(crate) fn resume<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
-    let mut resume = Resume::default();
-    poll_fn(move |context| resume.poll(context, |it| Pin::new(&mut work).poll(it)))
+fn prepare_thread(may_wait: bool) {
+    if helper::must_not_block() {
+        return;
+    }
+    let (has_woken, event) = (wake::take_wake(), log::take_own());
+    if !(has_woken || event > 0 || handles::has_pending()) {
+        return;
+    }
+    let runtime = tokio::task::try_id().and_then(|_| Handle::try_current().ok());
+    match runtime.filter(|it| it.metrics().num_workers() > 1) {
+        Some(runtime) if has_woken => drop(runtime.spawn(async {})),
+        None if may_wait => {
+            log::wait_in_call(event, log::CALL_TIMEOUT);
+            handles::report_pending();
+        }
+        _ => {}
+    }
 }
 
-/// Resumes the caller when a call completes, and when this value is dropped.
-#[derive(Debug, Default)]
+/// Passes on the result of polling a call. A call that waits leaves its worker to the tasks it has woken.
+#[inline]
+pub(crate) fn resume<T>(polled: Poll<T>) -> Poll<T> {
+    match polled {
+        Poll::Ready(_) => return_to_caller(),
+        Poll::Pending => _ = wake::take_wake(),
+    }
+    polled
+}
+
+/// Resumes the caller of an async function when it is dropped.
 pub(crate) struct Resume {
-    /// The call has waited, and may have been woken from another thread.
-    has_waited: bool,
-    has_woken: bool,
-    /// The result must not wait for the log or the metrics.
-    is_urgent: bool,
+    /// Events after this position count as the call's own.
+    since: Option<u64>,
 }
 
 impl Resume {
-    /// For a function that nearly always waits, and keeps the result until it returns.
     pub(crate) fn on_return() -> Self {
-        Self {
-            has_waited: true,
-            has_woken: false,
-            is_urgent: false,
-        }
+        Self { since: None }
     }
 
-    #[inline]
-    pub(crate) fn poll<T>(
-        &mut self,
-        context: &mut Context<'_>,
-        poll: impl FnOnce(&mut Context<'_>) -> Poll<T>,
-    ) -> Poll<T> {
-        let was_nested = scopeguard::guard(IS_NESTED.replace(true), |it| IS_NESTED.set(it));
-        let is_outermost = !*was_nested;
-        // A wake from inside the runtime overtakes nothing.
-        self.has_waited = self.has_waited && !(is_outermost && wake::take_relayed(context.waker()));
-        let polled = poll(context);
-        drop(was_nested);
-        if polled.is_ready() {
-            self.return_to_caller();
-        } else {
-            self.has_waited = true;
-            self.has_woken |= is_outermost && wake::take_wake();
-        }
-        polled
-    }
-
-    /// Prepares the current thread for the application's code, which may block it.
-    #[inline]
-    fn return_to_caller(&mut self) {
-        let (has_waited, has_woken) = (take(&mut self.has_waited), take(&mut self.has_woken));
-        if IS_NESTED.get() || helper::must_not_block() {
-            return;
-        }
-        let has_woken = wake::take_wake() || has_woken;
-        if !(has_waited || has_woken || helper::has_backlog() || handles::has_pending()) {
-            return;
-        }
-        let runtime = tokio::task::try_id().and_then(|_| Handle::try_current().ok());
-        if let Some(runtime) = runtime.filter(|it| it.metrics().num_workers() > 1) {
-            // A second task pushes out the first, which always wakes an idle worker. That worker polls
-            // the sockets, on which the woken caller depends with `on_current_runtime`.
-            let tasks = if has_woken { 2 } else { has_waited.into() };
-            (0..tasks).for_each(|_| drop(runtime.spawn(async {})));
-        } else if !self.is_urgent {
-            helper::catch_up();
-            handles::report_pending();
-        }
+    /// For a call that the router's tasks carry out and report, such as a connect.
+    pub(crate) fn after_events() -> Self {
+        let since = Some(log::newest());
+        Self { since }
     }
 }
 
 impl Drop for Resume {
     fn drop(&mut self) {
-        if self.has_waited {
-            self.return_to_caller();
+        if self.since.is_some_and(|since| log::newest() > since) {
+            log::add_own(log::newest());
         }
+        return_to_caller();
     }
-}
-
-/// Resumes the caller of a function that is not async.
-#[inline]
-pub(crate) fn return_to_caller() {
-    Resume::default().return_to_caller();
 }
 
 /// A public future that its caller can store. It runs only in the process that created it.
@@ -122,8 +88,9 @@ pub(crate) struct SameProcess<F: Future> {
     origin: ProcessOrigin,
     work: Option<F>,
     elsewhere: fn() -> F::Output,
-    /// After `work`, so that a canceled call has passed its turn on by then.
-    resume: Resume,
+    is_waiting: bool,
+    /// Whether the result may wait for the log and the metrics.
+    may_wait: bool,
 }
 
 impl<F: Future> SameProcess<F> {
@@ -133,13 +100,13 @@ impl<F: Future> SameProcess<F> {
             origin: origin.clone(),
             work: Some(work),
             elsewhere,
-            resume: Resume::default(),
+            is_waiting: false,
+            may_wait: true,
         }
     }
 
-    /// Delivers the result without waiting for the log or the metrics.
     pub(crate) fn urgent(mut self) -> Self {
-        self.resume.is_urgent = true;
+        self.may_wait = false;
         self
     }
 }
@@ -151,18 +118,24 @@ impl<F: Future + Unpin> Future for SameProcess<F> {
         if self.origin.is_forked_child() {
             return Poll::Ready((self.elsewhere)());
         }
-        let Self { work, resume, .. } = &mut *self;
-        match work {
-            Some(work) => resume.poll(context, |it| Pin::new(work).poll(it)),
-            None => Poll::Pending,
+        let polled = (self.work.as_mut()).map_or(Poll::Pending, |it| Pin::new(it).poll(context));
+        self.is_waiting = polled.is_pending();
+        if self.is_waiting {
+            return resume(polled);
         }
+        prepare_thread(self.may_wait);
+        polled
     }
 }
 
 impl<F: Future> Drop for SameProcess<F> {
     fn drop(&mut self) {
         if self.origin.is_forked_child() {
-            std::mem::forget((self.work.take(), take(&mut self.resume)));
+            std::mem::forget(self.work.take());
+        } else if self.is_waiting {
+            // A canceled call passes its turn on.
+            self.work = None;
+            prepare_thread(self.may_wait);
         }
     }
 }

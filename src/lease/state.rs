@@ -4,6 +4,7 @@
 //! `renewal.rs` extends the lease, `ending.rs` ends it, and `release.rs` removes its entries.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -21,7 +22,7 @@ use crate::proto::operation::acquire::{AcquireParams, Denied, Grant};
 use crate::proto::operation::release::ReleaseVotes;
 use crate::proto::time::Instant;
 use crate::runtime::helper::without_blocking;
-use crate::runtime::wake::{self, CallerWaker};
+use crate::runtime::wake::{self, Caller};
 use crate::telemetry::stats::Counters;
 
 /// One lease, from before its attempt until after its release.
@@ -43,8 +44,18 @@ pub(crate) struct Lease {
 pub(super) struct State {
     pub(super) lease_state: LeaseState<Arc<ViewNodes>>,
     pub(super) phase: Phase,
-    /// Wakes tasks that await the lease's end or an extend. Allocated on first use.
-    pub(super) signal: Option<Arc<Notify>>,
+    /// Allocated on first use.
+    pub(super) signal: Option<Arc<Signal>>,
+}
+
+/// News of a lease for its holder.
+#[derive(Debug, Default)]
+pub(crate) struct Signal {
+    /// Wakes tasks that await the lease's end or an extend.
+    pub(super) changed: Notify,
+    /// The position of the lease's last event in the log's queue.
+    pub(super) last_event: AtomicU64,
+    pub(super) is_loss_reported: AtomicBool,
 }
 
 /// The data that a lease needs in only one phase of its life. An enum saves memory, because there
@@ -62,7 +73,7 @@ pub(super) enum Phase {
 #[derive(Debug, Default)]
 pub(super) struct AttemptProgress {
     pub(super) outcome: Option<Result<Grant, Denied>>,
-    pub(super) waker: Option<CallerWaker>,
+    pub(super) caller: Caller,
 }
 
 /// The replies to a release so far, and the task that awaits them. A release has only one step, so
@@ -71,7 +82,7 @@ pub(super) struct AttemptProgress {
 pub(super) struct ReleaseProgress {
     pub(super) sent_at: Instant,
     pub(super) votes: ReleaseVotes,
-    pub(super) waker: Option<CallerWaker>,
+    pub(super) caller: Caller,
     /// Makes a shutdown wait for the release.
     pub(super) outstanding: Option<Outstanding>,
 }
@@ -104,8 +115,12 @@ impl State {
             (true, false) => without_blocking(|| counters.held.decrement()),
             _ => {}
         }
-        if let (Some(signal), true) = (&self.signal, before != after) {
-            signal.notify_waiters();
+        // Each task that waits has a handle, which it gets under the same lock.
+        if let Some(signal) = &self.signal
+            && before != after
+            && Arc::strong_count(signal) > 1
+        {
+            signal.changed.notify_waiters();
             wake::record_wake();
         }
         changed

@@ -17,7 +17,7 @@ impl Rebalancer {
         &self,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = Resume::on_return();
+        let _resume = Resume::after_events();
         // After false alarms, the next one can be hours away.
         let is_pending = |nodes: &ViewNodes, it: &Move| {
             nodes.view.out().contains(&it.name)
@@ -45,7 +45,7 @@ impl Rebalancer {
         &self,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = Resume::on_return();
+        let _resume = Resume::after_events();
         self.wait_while(|nodes, _| nodes.view.is_automatic_change(), progress)
             .await
     }

@@ -124,7 +124,7 @@ impl Rebalancer {
         abandoned: impl IntoIterator<Item = String>,
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<ForceOutlook, RebalanceError> {
-        let _resume = Resume::on_return();
+        let _resume = Resume::after_events();
         let assessment = self.assessment(abandoned, changes).await?;
         let Assessment {
             before,
@@ -181,7 +181,7 @@ impl Rebalancer {
         changes: impl IntoIterator<Item = Change>,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = Resume::on_return();
+        let _resume = Resume::after_events();
         let (begun, membership) = (clock::now(), &self.leases.membership);
         self.leases.lifecycle().check()?;
         let Assessment {

@@ -46,7 +46,7 @@ impl Rebalancer {
         limit: RaiseLimit,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = Resume::on_return();
+        let _resume = Resume::after_events();
         let started_at = clock::now();
         let mut view_nodes = self.refreshed_after_failover(&mut progress).await?;
         let from = view_nodes.view.id();

@@ -42,7 +42,7 @@ impl Rebalancer {
         nodes: impl IntoIterator<Item = String>,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = Resume::on_return();
+        let _resume = Resume::after_events();
         let view_nodes = self.refreshed().await?;
         let nodes: BTreeSet<String> = nodes.into_iter().collect();
         let is_unknown = |name: &&String| view_nodes.view.index_of(name).is_none();

@@ -273,7 +273,7 @@ impl RouterBuilder {
     /// # Cancel safety
     /// Like [`Router::connect`].
     pub async fn connect(self) -> Result<Router, Error> {
-        let _resume = Resume::on_return();
+        let _resume = Resume::after_events();
         let (mut connector, router) = self.into_parts()?;
         connector.connect().await?;
         Ok(router)

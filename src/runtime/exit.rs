@@ -7,7 +7,7 @@
 //! many that come and go, so it waits only for the operations that it has started.
 
 use std::cell::RefCell;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 
 use crate::runtime::fork::ProcessOrigin;
+use crate::runtime::log;
 
 /// How long a shutdown waits for the servers, and how long again for the guards that it drops afterward.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -53,12 +54,12 @@ pub(crate) type Token = Arc<()>;
 #[derive(Clone, Debug)]
 pub(crate) struct ExitWork {
     list: watch::Sender<Vec<Weak<dyn Flush>>>,
-    /// The events that wait for the log.
-    pub(super) events: Arc<Token>,
+    /// The position of the router's last event in the log's queue.
+    pub(super) last_event: Arc<AtomicU64>,
     pub(crate) runtimes: Arc<Runtimes>,
 }
 
-/// The runtimes that have used a router.
+/// The runtimes that have used a router. Each has a task that waits for its shutdown.
 #[derive(Debug)]
 pub(crate) struct Runtimes {
     creator: Option<Id>,
@@ -72,38 +73,36 @@ struct Runtime {
     id: Id,
     /// `None` for the router's creator.
     operations: Option<Token>,
-    /// Whether a task there waits for the shutdown.
-    is_watched: AtomicBool,
     is_ending: AtomicBool,
 }
 
 impl Runtimes {
-    fn with<T>(&self, id: Id, read: impl FnOnce(&Arc<Runtime>) -> T) -> T {
+    /// Returns the record of runtime `id` if it is new or ending.
+    fn add(&self, id: Id) -> Option<Arc<Runtime>> {
         loop {
             let all = self.all.load();
             if let Some(known) = all.iter().find(|it| it.id == id) {
-                return read(known);
+                return known.is_ending.load(SeqCst).then(|| Arc::clone(known));
             }
             let new = Arc::new(Runtime {
                 id,
                 operations: (self.creator != Some(id)).then(Token::default),
-                is_watched: AtomicBool::new(false),
                 is_ending: AtomicBool::new(false),
             });
             self.has_others.fetch_or(new.operations.is_some(), SeqCst);
             let alive = all.iter().filter(|it| !it.is_ending.load(SeqCst));
-            let next = alive.cloned().chain([new]).collect();
-            self.all.compare_and_swap(&all, Arc::new(next));
+            let next = alive.chain([&new]).cloned().collect();
+            if Arc::ptr_eq(&all, &self.all.compare_and_swap(&all, Arc::new(next))) {
+                return Some(new);
+            }
         }
     }
 
-    /// Returns the token for an operation that the current runtime starts.
+    /// Returns the token for an operation that the current runtime starts, if that will wait for it.
     pub(crate) fn token(&self) -> Option<Token> {
-        if !self.has_others.load(SeqCst) {
-            return None;
-        }
-        let id = Handle::try_current().ok()?.id();
-        (self.creator != Some(id)).then(|| self.with(id, |it| it.operations.clone()))?
+        let runtime = self.has_others.load(SeqCst).then(Handle::try_current)?;
+        let (id, all) = (runtime.ok()?.id(), self.all.load());
+        all.iter().find(|it| it.id == id)?.operations.clone()
     }
 }
 
@@ -111,7 +110,7 @@ impl ExitWork {
     pub(super) fn new(creator: Option<Id>) -> Self {
         Self {
             list: watch::Sender::default(),
-            events: Arc::default(),
+            last_event: Arc::default(),
             runtimes: Arc::new(Runtimes {
                 creator,
                 all: ArcSwap::default(),
@@ -134,15 +133,14 @@ impl ExitWork {
     /// The shutdown drops the other tasks in any order, so their guards may come here after that wait.
     /// Only the last guard waits again, so that their releases share round trips.
     pub(super) fn flush_at_shutdown_of(&self, handle: &Handle, is_last: impl FnOnce() -> bool) {
-        let flush = self.runtimes.with(handle.id(), |it| {
-            let is_new = !it.is_watched.load(SeqCst) && !it.is_watched.swap(true, SeqCst);
-            (is_new || it.is_ending.load(SeqCst)).then(|| Awaited {
-                list: self.list.subscribe(),
-                events: Arc::clone(&self.events),
-                runtime: Arc::clone(it),
-            })
-        });
-        let Some(work) = flush else { return };
+        let Some(runtime) = self.runtimes.add(handle.id()) else {
+            return;
+        };
+        let work = Awaited {
+            list: self.list.subscribe(),
+            last_event: Arc::clone(&self.last_event),
+            runtime,
+        };
         if work.runtime.is_ending.load(SeqCst) {
             return Shutdown::with(work, |shutdown, work| {
                 if !std::mem::replace(&mut shutdown.has_late_guards, true) {
@@ -164,7 +162,7 @@ impl ExitWork {
     /// Waits until the router's events are in the log.
     pub(crate) fn flush_log(&self) {
         let deadline = Instant::now() + LOG_TIMEOUT;
-        wait_while(|| Token::strong_count(&self.events) > 1 && Instant::now() < deadline);
+        log::wait_for(self.last_event.load(SeqCst), LOG_TIMEOUT, deadline);
     }
 }
 
@@ -172,7 +170,7 @@ impl ExitWork {
 #[derive(Clone)]
 struct Awaited {
     list: watch::Receiver<Vec<Weak<dyn Flush>>>,
-    events: Arc<Token>,
+    last_event: Arc<AtomicU64>,
     runtime: Arc<Runtime>,
 }
 
@@ -231,7 +229,7 @@ impl Shutdown {
             wait_while(|| work.upgrade().is_some_and(is_due));
         }
         self.time_left = deadline.saturating_duration_since(Instant::now());
-        wait_while(|| Token::strong_count(&work.events) > 1 && Instant::now() < self.log_deadline);
+        log::wait_for(work.last_event.load(SeqCst), LOG_TIMEOUT, self.log_deadline);
     }
 }
 

@@ -6,28 +6,17 @@
 use std::cell::Cell;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak, mpsc};
-use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use crate::runtime::application::ApplicationContext;
 use crate::runtime::fork::PerProcess;
 use crate::runtime::signals;
 
-/// A helper that needs longer than this for its backlog does not keep up.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// The most jobs that a helper keeps; it drops later ones. A router can lose this many leases at once.
-const MAX_BACKLOG: u64 = 1_000_000;
-
 /// Writes the log, and takes the jobs for which the system refuses another thread. So it starts with
 /// the first of ringlock's threads, and ends with the last.
 pub(crate) static SHARED: Slot = Slot::new();
-
-/// The events that wait for the log. Every call checks this, so it is outside of the mutexes.
-static BACKLOG: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static MUST_NOT_BLOCK: Cell<bool> = const { Cell::new(false) };
@@ -61,50 +50,22 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// A thread that runs jobs in order. It ends when it has neither jobs nor handles.
 #[derive(Debug)]
-pub(crate) struct Helper {
-    jobs: mpsc::Sender<Job>,
-    progress: Mutex<Progress>,
-    has_advanced: Condvar,
-}
-
-#[derive(Debug, Default)]
-struct Progress {
-    posted: u64,
-    finished: u64,
-    /// Set when a wait has timed out, until the backlog is gone.
-    is_behind: bool,
-}
+pub(crate) struct Helper(mpsc::Sender<Job>);
 
 impl Helper {
     pub(crate) fn start() -> io::Result<Arc<Self>> {
         let (jobs, queue) = mpsc::channel::<Job>();
-        start_thread("ringlock-helper", || {
-            queue.into_iter().for_each(|job| job())
-        })?;
-        Ok(Arc::new(Self {
-            jobs,
-            progress: Mutex::default(),
-            has_advanced: Condvar::new(),
-        }))
+        // A subscriber that panics must not lose the later events.
+        let run = |job| _ = catch_unwind(AssertUnwindSafe(job));
+        start_thread("ringlock-helper", move || queue.into_iter().for_each(run))?;
+        Ok(Arc::new(Self(jobs)))
     }
 
     /// Queues `job`, which will run in the application's context.
     pub(crate) fn post(self: Arc<Self>, job: impl FnOnce() + Send + 'static) {
-        let job = ApplicationContext::bind(job);
-        let helper = Arc::clone(&self);
-        let mut progress = self.progress.lock();
-        if progress.posted - progress.finished >= MAX_BACKLOG {
-            return;
-        }
-        progress.posted += 1;
-        let _ = self.jobs.send(Box::new(move || {
-            // A subscriber that panics must not lose the later events.
-            let _ = catch_unwind(AssertUnwindSafe(job));
-            let mut progress = helper.progress.lock();
-            progress.finished += 1;
-            progress.is_behind &= progress.finished < progress.posted;
-            helper.has_advanced.notify_all();
-        }));
+        // While the job holds a handle, no second helper takes this one's slot and overtakes it.
+        let (job, handle) = (ApplicationContext::bind(job), Arc::clone(&self));
+        let _ = self.0.send(Box::new(move || _ = (job(), handle)));
     }
 }
 
@@ -121,37 +82,5 @@ impl Slot {
         let mut slot = slot.lock();
         let helper = slot.upgrade().or_else(|| Helper::start().ok());
         helper.inspect(|it| *slot = Arc::downgrade(it))
-    }
-}
-
-/// Queues `write`, which adds to the log. Runs it here if there is no helper, as with `on_current_runtime`.
-pub(crate) fn post_event(write: impl FnOnce() + Send + 'static) {
-    let Some(helper) = SHARED.running() else {
-        return write();
-    };
-    let application = ApplicationContext::current();
-    BACKLOG.fetch_add(1, Ordering::Relaxed);
-    let counted = scopeguard::guard(Arc::clone(&*application.exit_work.events), |_| {
-        BACKLOG.fetch_sub(1, Ordering::Release);
-    });
-    helper.post(move || {
-        application.with_signals(write);
-        drop(counted);
-    });
-}
-
-#[inline]
-pub(crate) fn has_backlog() -> bool {
-    BACKLOG.load(Ordering::Acquire) > 0
-}
-
-/// Waits for the jobs that the shared helper has now, unless it does not keep up.
-pub(crate) fn catch_up() {
-    if let Some(Some(helper)) = has_backlog().then(|| SHARED.running()) {
-        let mut progress = helper.progress.lock();
-        let target = progress.posted;
-        let is_waiting = |it: &mut Progress| it.finished < target && !it.is_behind;
-        (helper.has_advanced).wait_while_for(&mut progress, is_waiting, CATCH_UP_TIMEOUT);
-        progress.is_behind |= progress.finished < target;
     }
 }

@@ -9,38 +9,36 @@ use tracing::{Dispatch, Level, Metadata, dispatcher};
 use tracing_core::callsite::{Callsite, DefaultCallsite};
 
 use crate::runtime::application::ApplicationThread;
-use crate::runtime::helper;
+use crate::runtime::{helper, log as queue};
 use crate::telemetry::span;
 
 /// Like `tracing::event!`, with the level and the target first.
 macro_rules! emit {
     ($level:ident, $target:ident, $($fields:tt)+) => {{
-        use $crate::runtime::helper;
         let site = $crate::telemetry::emit::site!($level, $target, EVENT);
-        if !helper::must_not_block() {
-            // The events that wait for the helper are older.
-            if helper::has_backlog() && site.may_be_wanted() {
-                helper::catch_up();
-            }
+        if !$crate::runtime::helper::must_not_block() {
             tracing::event!(target: $target, tracing::Level::$level, $($fields)+)
         } else if site.may_be_wanted() {
-            emit!(@copy site [target: $target, tracing::Level::$level,] $($fields)+)
+            emit!(@copy site (0) [target: $target, tracing::Level::$level,] $($fields)+)
         }
     }};
-    (@copy $site:ident [$($copied:tt)+] $message:literal) => {{
+    (@copy $site:ident $bytes:tt [$($copied:tt)+] $message:literal) => {{
         let message = std::fmt::format(format_args!($message));
-        $site.post(Box::new(move || tracing::event!($($copied)+ "{}", message)))
+        let bytes = $bytes + message.len();
+        if !$site.post(bytes, Box::new(move || tracing::event!($($copied)+ "{}", message))) {
+            $crate::runtime::log::count_dropped(events_dropped);
+        }
     }};
-    (@copy $site:ident $copied:tt %$name:ident, $($rest:tt)+) => { emit!(@copy $site $copied $name = %$name, $($rest)+) };
-    (@copy $site:ident $copied:tt $name:ident, $($rest:tt)+) => { emit!(@copy $site $copied $name = $name, $($rest)+) };
-    (@copy $site:ident [$($copied:tt)+] ?$name:ident, $($rest:tt)+) => { emit!(@copy $site [$($copied)+ ?$name,] $($rest)+) };
-    (@copy $site:ident [$($copied:tt)+] $name:ident = %$value:expr, $($rest:tt)+) => {{
+    (@copy $site:ident $bytes:tt $copied:tt %$name:ident, $($rest:tt)+) => { emit!(@copy $site $bytes $copied $name = %$name, $($rest)+) };
+    (@copy $site:ident $bytes:tt $copied:tt $name:ident, $($rest:tt)+) => { emit!(@copy $site $bytes $copied $name = $name, $($rest)+) };
+    (@copy $site:ident $bytes:tt [$($copied:tt)+] ?$name:ident, $($rest:tt)+) => { emit!(@copy $site $bytes [$($copied)+ ?$name,] $($rest)+) };
+    (@copy $site:ident $bytes:tt [$($copied:tt)+] $name:ident = %$value:expr, $($rest:tt)+) => {{
         let text = $value.to_string();
-        emit!(@copy $site [$($copied)+ $name = %text,] $($rest)+)
+        emit!(@copy $site ($bytes + text.capacity()) [$($copied)+ $name = %text,] $($rest)+)
     }};
-    (@copy $site:ident [$($copied:tt)+] $name:ident = $value:expr, $($rest:tt)+) => {{
+    (@copy $site:ident $bytes:tt [$($copied:tt)+] $name:ident = $value:expr, $($rest:tt)+) => {{
         let value = $value.to_owned();
-        emit!(@copy $site [$($copied)+ $name = value,] $($rest)+)
+        emit!(@copy $site $bytes [$($copied)+ $name = value,] $($rest)+)
     }};
 }
 
@@ -96,8 +94,8 @@ impl Site {
         self.is_registered.store(true, Ordering::Release);
     }
 
-    /// Has another thread call `emit`, in the span of the current call.
-    pub(super) fn post(&'static self, emit: Box<dyn FnOnce() + Send>) {
+    /// Has another thread call `emit`, in the span of the current call. Returns false if there is no room.
+    pub(super) fn post(&'static self, text: usize, emit: Box<dyn FnOnce() + Send>) -> bool {
         let span = span::current();
         let job = move || {
             self.register();
@@ -105,10 +103,11 @@ impl Site {
         };
         // A test may have given its thread a subscriber since the router was created.
         let may_be_local = LevelFilter::current() != LevelFilter::OFF && has_no_subscriber();
-        match may_be_local.then(ApplicationThread::of_current_task) {
-            Some(Some(thread)) => thread.post(Box::new(job)),
-            _ => helper::post_event(job),
+        if let Some(Some(thread)) = may_be_local.then(ApplicationThread::of_current_task) {
+            thread.post(Box::new(job));
+            return true;
         }
+        queue::post(Some(*self.callsite.metadata().level()), text, job)
     }
 }
 

@@ -24,8 +24,20 @@ use crate::telemetry::span::{self, CallSpan};
 
 const ACQUIRE: &str = "ringlock::acquire";
 const LEASE: &str = "ringlock::lease";
+const LOG: &str = "ringlock::log";
 const NODE: &str = "ringlock::node";
 const VIEW: &str = "ringlock::view";
+
+/// The log has not kept up with ringlock's threads.
+fn events_dropped(count: u64) {
+    emit!(
+        WARN,
+        LOG,
+        event = "dropped",
+        count,
+        "the log is too slow, so some of ringlock's events were dropped"
+    );
+}
 
 /// An attempt failed; its call may continue.
 pub(crate) fn refused(key: &Key, error: &Error) {
@@ -493,7 +505,7 @@ pub(crate) fn acquire(keys: usize, single: Option<(&Key, &dyn Fn() -> usize)>) -
         1 => "sharded",
         _ => "quorum",
     });
-    Some(CallSpan::new(move || {
+    CallSpan::new(single.map_or(0, |it| it.0.as_bytes().len()), move || {
         site.register();
         tracing::debug_span!(
             target: ACQUIRE,
@@ -505,7 +517,7 @@ pub(crate) fn acquire(keys: usize, single: Option<(&Key, &dyn Fn() -> usize)>) -
             outcome = field::Empty,
             fence = field::Empty,
         )
-    }))
+    })
 }
 
 /// Executes `call` in its span, and records its result there.

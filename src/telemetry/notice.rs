@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use crate::runtime::helper;
+use crate::runtime::{helper, log};
 use crate::telemetry::emit::has_no_subscriber;
 
 /// Writes `notice` to standard error if there is no `tracing` subscriber. A subscriber receives the
@@ -14,12 +14,12 @@ pub(crate) fn print_without_subscriber(notice: &impl fmt::Display) {
         // A single write keeps the line whole in a log that other processes share.
         let line = format!("ringlock: {notice}\n");
         // There is nowhere left to report this failure.
+        let bytes = line.len();
         #[expect(clippy::disallowed_methods, reason = "on a caller or a helper")]
         let write = move || drop(io::stderr().write_all(line.as_bytes()));
         if helper::must_not_block() {
-            helper::post_event(write);
+            log::post(Some(tracing::Level::WARN), bytes, write);
         } else {
-            helper::catch_up();
             write();
         }
     }

@@ -7,9 +7,9 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
-use tracing::Span;
+use tracing::{Level, Span};
 
-use crate::runtime::helper;
+use crate::runtime::{helper, log};
 
 tokio::task_local! {
     static CURRENT: CallSpan;
@@ -25,23 +25,35 @@ pub(super) fn current() -> CallSpan {
 }
 
 impl CallSpan {
-    pub(super) fn new(create: impl FnOnce() -> Span + Send + 'static) -> Self {
+    /// Returns `None` if the log's queue has no room for a span with `text` bytes.
+    pub(super) fn new(text: usize, create: impl FnOnce() -> Span + Send + 'static) -> Option<Self> {
         let span = Self(Some(Arc::default()));
-        span.clone().update(|span| _ = span.set(create()));
-        span
+        let create = |span: &OnceLock<Span>| _ = span.set(create());
+        (span.clone().update(Some(Level::DEBUG), text, create)).then_some(span)
     }
 
     /// Consumes this handle, because dropping the last one closes the span.
-    fn update(self, update: impl FnOnce(&OnceLock<Span>) + Send + 'static) {
+    fn update(
+        self,
+        level: Option<Level>,
+        text: usize,
+        update: impl FnOnce(&OnceLock<Span>) + Send + 'static,
+    ) -> bool {
         match self.0 {
-            Some(span) if helper::must_not_block() => helper::post_event(move || update(&span)),
+            Some(span) if helper::must_not_block() => {
+                return log::post(level, text, move || update(&span));
+            }
             Some(span) => update(&span),
             None => {}
         }
+        true
     }
 
+    /// Always finds room, because the span must be closed by the helper.
     pub(super) fn record(self, field: &'static str, value: impl tracing::Value + Send + 'static) {
-        self.update(move |span| _ = span.get().map(|it| it.record(field, value)));
+        self.update(None, 0, move |span| {
+            _ = span.get().map(|it| it.record(field, value))
+        });
     }
 
     pub(super) fn in_scope<T>(&self, work: impl FnOnce() -> T) -> T {

@@ -20,7 +20,6 @@ use crate::clock;
 use crate::error::{Error, Loss};
 use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
-use crate::lease::resume::Resume;
 use crate::proto::lease::{IntoKey, Key};
 use crate::proto::time::Instant;
 
@@ -111,7 +110,6 @@ impl<K> AcquireMany<K> {
             under_way: FuturesUnordered::new(),
             arrived,
             keys: self.keys.into_iter().map(Some).collect(),
-            resume: Resume::default(),
         }
     }
 }
@@ -148,7 +146,6 @@ pub struct Outcomes<K> {
     /// Results that are not handed out yet, by index of the key.
     arrived: VecDeque<(usize, Result<Guard, Error>)>,
     keys: Vec<Option<K>>,
-    resume: Resume,
 }
 
 /// The keys of one owner.
@@ -166,18 +163,6 @@ impl<K> Outcomes<K> {
     /// Cancel safe: results that arrive between two calls are kept for the next.
     pub async fn next(&mut self) -> Option<(K, Result<Guard, Error>)> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
-    }
-
-    /// Calls `poll`, and resumes the caller if that is ready.
-    fn resumed<T>(
-        &mut self,
-        context: &mut Context<'_>,
-        poll: impl FnOnce(&mut Self, &mut Context<'_>) -> Poll<T>,
-    ) -> Poll<T> {
-        let mut resume = std::mem::take(&mut self.resume);
-        let polled = resume.poll(context, |it| poll(self, it));
-        self.resume = resume;
-        polled
     }
 
     fn poll_arrival(
@@ -262,7 +247,7 @@ impl<K> Stream for Outcomes<K> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let budget = std::task::ready!(coop::poll_proceed(context));
-        self.resumed(context, Self::poll_arrival).map(|arrival| {
+        self.poll_arrival(context).map(|arrival| {
             budget.made_progress();
             let (index, result) = arrival?;
             Some((self.keys[index].take()?, result))
@@ -292,12 +277,9 @@ impl<K> Future for Gathering<K> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         std::task::ready!(coop::poll_proceed(context)).made_progress();
         let this = self.get_mut();
-        std::task::ready!(this.outcomes.resumed(context, |outcomes, context| {
-            while let Some((index, result)) = std::task::ready!(outcomes.poll_arrival(context)) {
-                this.gathered[index] = Some(result);
-            }
-            Poll::Ready(())
-        }));
+        while let Some((index, result)) = std::task::ready!(this.outcomes.poll_arrival(context)) {
+            this.gathered[index] = Some(result);
+        }
         let keys = std::mem::take(&mut this.outcomes.keys);
         let results = std::mem::take(&mut this.gathered);
         let both = keys.into_iter().zip(results);

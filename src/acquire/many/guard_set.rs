@@ -1,7 +1,6 @@
 //! Leases that are held as one.
 
 use std::fmt;
-use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -10,7 +9,6 @@ use crate::acquire::many::complete;
 use crate::clock;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Guard, Released};
-use crate::lease::resume::resume;
 use crate::proto::lease::{Fence, IntoKey, Key};
 use crate::proto::time::Instant;
 
@@ -150,17 +148,14 @@ impl GuardSet {
             let key = guard.key().clone();
             (key, guard.release_with_loss().await)
         };
-        resume(pin!(complete(
-            self.guards.into_iter().map(give_back),
-            |(key, one)| {
-                let (one, loss) = one.unwrap_or((Released::Unknown, Some(Loss::Forked)));
-                lost = lost.take().or(loss.map(|reason| (key, reason)));
-                // `TooLate` is definite, so it takes precedence over `Unknown`.
-                if released != Released::TooLate && one != Released::InTime {
-                    released = one;
-                }
+        complete(self.guards.into_iter().map(give_back), |(key, one)| {
+            let (one, loss) = one.unwrap_or((Released::Unknown, Some(Loss::Forked)));
+            lost = lost.take().or(loss.map(|reason| (key, reason)));
+            // `TooLate` is definite, so it takes precedence over `Unknown`.
+            if released != Released::TooLate && one != Released::InTime {
+                released = one;
             }
-        )))
+        })
         .await;
         (released, lost)
     }
@@ -170,11 +165,11 @@ impl GuardSet {
 pub(crate) async fn extend_each(guards: impl IntoIterator<Item = &Guard>) -> Result<(), Error> {
     let mut outcome = Ok(());
     let extends = guards.into_iter().map(Guard::extend);
-    resume(pin!(complete(extends, |one| {
+    complete(extends, |one| {
         if outcome.is_ok() || matches!(one, Err(Error::Lost { .. })) {
             outcome = one;
         }
-    })))
+    })
     .await;
     outcome
 }

@@ -25,8 +25,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-
-use tokio::sync::Notify;
+use std::time::Duration;
 
 use crate::clock;
 use crate::error::Loss;
@@ -34,13 +33,17 @@ use crate::lease::fairness::Streak;
 use crate::lease::local_queue::Expires;
 use crate::lease::local_queue::ticket::HeldTurn;
 use crate::lease::scheduler::Due;
-use crate::lease::state::Lease;
+use crate::lease::state::{Lease, Signal};
 use crate::proto::lease_record::state::{Cleanup, Ending, LeaseState};
 use crate::proto::time::Instant;
+use crate::runtime::{helper, log};
 use crate::telemetry::events;
 
 /// The maximum number of expiry timers per router for leases without keep-alive (B12).
 const MAX_LAPSE_TIMERS: usize = 65_536;
+
+/// How long the news of a loss waits for its warning to be written.
+const WARNING_TIMEOUT: Duration = Duration::from_millis(25);
 
 impl Lease {
     /// Returns why the lease has ended, or `None` if it is valid. Ends and releases an expired
@@ -91,13 +94,30 @@ impl Lease {
 
     /// Reports an ended lease if it was lost, and cleans up.
     pub(crate) fn finish(self: &Arc<Self>, ending: Ending, now: Instant) {
-        if !matches!(ending.loss, Loss::Released | Loss::HandedOver) {
+        if is_reported(ending.loss) {
             self.context.counters.lost(ending.loss);
             // Unlock the state before emitting the event, because a subscriber may read the lease.
             let fence = self.read(LeaseState::fence);
-            events::lease_lost(&self.key, fence, ending.loss);
+            self.report(|| events::lease_lost(&self.key, fence, ending.loss));
+            self.signal()
+                .is_loss_reported
+                .store(true, Ordering::Release);
         }
         self.clean_up(ending, now);
+    }
+
+    /// Emits an event that the holder's next call on this lease waits for.
+    pub(super) fn report(&self, emit: impl FnOnce()) {
+        if let ((), position @ 1..) = log::track(emit) {
+            self.signal().last_event.store(position, Ordering::Release);
+        }
+    }
+
+    /// Makes the current call wait for the events that were [reported](Self::report) for this lease.
+    pub(crate) fn own_events(&self) {
+        if let Some(signal) = &self.state.lock().signal {
+            log::add_own(signal.last_event.load(Ordering::Acquire));
+        }
     }
 
     /// Records the hold time, disposes of the entries and passes the turn on.
@@ -187,7 +207,7 @@ impl Lease {
 
     /// Returns the signal for the lease's end and its extends. Earlier events are not replayed, so
     /// check the state after registering.
-    pub(crate) fn signal(&self) -> Arc<Notify> {
+    pub(crate) fn signal(&self) -> Arc<Signal> {
         let mut state = self.state.lock();
         Arc::clone(state.signal.get_or_insert_default())
     }
@@ -197,13 +217,36 @@ impl Lease {
         let signal = self.signal();
         loop {
             // Register before checking, or an end between the two steps would be missed.
-            let notified = signal.notified();
+            let notified = signal.changed.notified();
             if let Some(loss) = self.check(clock::now()) {
+                if helper::must_not_block() {
+                    self.own_events();
+                } else if is_reported(loss) {
+                    signal.wait_for_warning();
+                }
                 return loss;
             }
             let until = self.read(LeaseState::valid_until);
             clock::within(Some(until), notified).await;
         }
+    }
+}
+
+/// Returns false if the holder itself has ended the lease.
+fn is_reported(loss: Loss) -> bool {
+    !matches!(loss, Loss::Released | Loss::HandedOver)
+}
+
+impl Signal {
+    /// Gives the log a moment for the warning about the loss, because the holder may exit at once.
+    fn wait_for_warning(&self) {
+        let began = std::time::Instant::now();
+        // The thread that has ended the lease wakes its holder first.
+        while !self.is_loss_reported.load(Ordering::Acquire) && began.elapsed() < WARNING_TIMEOUT {
+            std::thread::yield_now();
+        }
+        let position = self.last_event.load(Ordering::Acquire);
+        log::wait_in_call(position, WARNING_TIMEOUT.saturating_sub(began.elapsed()));
     }
 }
 

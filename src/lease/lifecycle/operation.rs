@@ -31,7 +31,7 @@ use crate::proto::quorum::Placement;
 use crate::proto::time::Instant;
 use crate::runtime::helper::without_blocking;
 use crate::runtime::lifecycle::Lifecycle;
-use crate::runtime::wake::CallerWaker;
+use crate::runtime::wake::Caller;
 use crate::telemetry::events;
 
 /// One operation of a lease in flight.
@@ -50,7 +50,7 @@ struct Core {
     /// Whether a thread is executing the driver's actions. Synchronous replies re-enter `feed`.
     is_sending: bool,
     outcome: Option<Outcome>,
-    waker: Option<CallerWaker>,
+    caller: Caller,
     /// Held by a renewal until its outcome. Boxed to keep attempts small.
     slot: Option<Box<RenewalSlot>>,
 }
@@ -92,7 +92,7 @@ impl Operation {
                 driver: Driver::new(machine),
                 is_sending: false,
                 outcome: None,
-                waker: None,
+                caller: Caller::default(),
                 slot: None,
             }),
             _outstanding: is_extend.then(|| lease.context.outstanding.start()),
@@ -144,7 +144,7 @@ impl Operation {
         core.is_sending = false;
         // Wake the caller last, so that its next request cannot overtake the ones above.
         if core.outcome.is_some()
-            && let Some(waker) = core.waker.take()
+            && let Some(waker) = core.caller.answer()
         {
             drop(core);
             waker.wake();
@@ -156,7 +156,7 @@ impl Operation {
         match outcome {
             ExtendOutcome::Extended(_) => counters.extended.increment(),
             ExtendOutcome::Unchanged { refusals, .. } => {
-                events::extend_failed(&self.lease.key, refusals.len());
+                (self.lease).report(|| events::extend_failed(&self.lease.key, refusals.len()));
                 counters.extend_unchanged.increment();
             }
             ExtendOutcome::Lost { .. } => counters.extend_lost.increment(),
@@ -277,11 +277,12 @@ impl Future for OperationFuture {
         if !core.is_sending
             && let Some(outcome) = core.outcome.take()
         {
+            core.caller.resume();
             drop(core);
             self.is_over = true;
             return Poll::Ready(Some(outcome));
         }
-        CallerWaker::register(&mut core.waker, context);
+        core.caller.register(context);
         Poll::Pending
     }
 }

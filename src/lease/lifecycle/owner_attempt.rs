@@ -4,7 +4,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use ringlock_ring::NodeIndex;
 
@@ -20,7 +20,6 @@ use crate::proto::operation::acquire::{Denied, Grant, created_no_entry};
 use crate::proto::operation::owner_attempt::OwnerAttempt;
 use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
-use crate::runtime::wake::CallerWaker;
 
 /// A ticket flag that distinguishes the reply to an attempt from the reply to a release.
 const ATTEMPT: u32 = 1 << 16;
@@ -88,9 +87,10 @@ impl Future for OwnerFuture {
             return Poll::Ready(None);
         };
         let Some(outcome) = verdict.outcome.take() else {
-            CallerWaker::register(&mut verdict.waker, context);
+            verdict.caller.register(context);
             return Poll::Pending;
         };
+        verdict.caller.resume();
         state.phase = Phase::Held(None);
         *is_over = true;
         Poll::Ready(Some(outcome))
@@ -172,7 +172,7 @@ fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     let Phase::Asked(verdict) = &mut state.phase else {
         return;
     };
-    let (grant, waker) = (outcome.as_ref().ok().copied(), verdict.waker.take());
+    let (grant, waker) = (outcome.as_ref().ok().copied(), verdict.caller.answer());
     verdict.outcome = Some(outcome);
     if let Some(grant) = grant {
         let counters = &lease.context.counters;
@@ -181,7 +181,7 @@ fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
         });
     }
     drop(state);
-    waker.into_iter().for_each(CallerWaker::wake);
+    waker.into_iter().for_each(Waker::wake);
 }
 
 /// Abandons the attempt, and releases the entry that the owner may have created.

@@ -20,7 +20,7 @@ use crate::proto::node::message::{Answer, NodeErrorKind, Request};
 use crate::proto::operation::release::{ReleaseOutcome, ReleaseRetry, ReleaseStep, ReleaseVotes};
 use crate::proto::quorum::Placement;
 use crate::proto::time::{Instant, with_slew_margin};
-use crate::runtime::wake::CallerWaker;
+use crate::runtime::wake::Caller;
 use crate::telemetry::{events, handles};
 
 /// The maximum number of releases that wait for a retry (R1). Further ones are abandoned, and the
@@ -37,7 +37,7 @@ impl Lease {
         state.phase = Phase::Released(ReleaseProgress {
             sent_at: now,
             votes: ReleaseVotes::default(),
-            waker: None,
+            caller: Caller::default(),
             outstanding: Some(self.context.outstanding.start()),
         });
         let record = state.lease_state.record();
@@ -67,9 +67,10 @@ impl Lease {
         }
         let polled = self.on_release(|release, placement| {
             let Some(outcome) = release.votes.outcome(placement) else {
-                CallerWaker::register(&mut release.waker, context);
+                release.caller.register(context);
                 return Poll::Pending;
             };
+            release.caller.resume();
             Poll::Ready(outcome)
         });
         polled.map_or(Poll::Ready(None), |polled| polled.map(Some))
@@ -91,9 +92,7 @@ impl Lease {
             let votes = &mut release.votes;
             votes.count(placement, from, answer);
             (
-                release
-                    .waker
-                    .take_if(|_| votes.outcome(placement).is_some()),
+                (votes.outcome(placement)).and_then(|_| release.caller.answer()),
                 release
                     .outstanding
                     .take_if(|_| votes.is_safe_to_exit(placement)),

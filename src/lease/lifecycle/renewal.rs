@@ -191,7 +191,7 @@ fn next_after(
 async fn renewed_after(lease: Arc<Lease>, end: Instant) -> Option<Renewed> {
     let signal = lease.signal();
     loop {
-        let notified = signal.notified();
+        let notified = signal.changed.notified();
         if lease.check(clock::now()).is_some() {
             return None;
         }

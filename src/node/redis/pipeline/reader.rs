@@ -141,7 +141,7 @@ impl<'a> ConnectionReader<'a> {
             in_flight: VecDeque::new(),
             inbox: Inbox::default(),
             answers: Completions::new(),
-            relay: Relay::new().await,
+            relay: Relay::new(),
         };
         // B13: a push during the handshake makes the handshake's INFO stale.
         if is_unverified {
@@ -352,7 +352,8 @@ impl<'a> ConnectionReader<'a> {
         completion.clock_hold = self.clock_monitor.hold();
         self.pipeline.apply_completion(completion, now);
         self.shrink_at.get_or_insert(now + SHRINK_DELAY);
-        self.relay.batch(self.pipeline, || deliver(&mut answers));
+        self.relay
+            .batch(self.pipeline, answers.len(), || deliver(&mut answers));
         self.answers = answers;
         outcome
     }

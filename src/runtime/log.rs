@@ -1,0 +1,147 @@
+//! The queue for the events of threads that must not block. A helper writes them in order.
+//!
+//! Each event has a position in the queue, counted from 1. A call waits for its own events, so that a
+//! test finds them right after it. It never waits for long, nor for a log that is already late.
+
+use std::cell::Cell;
+use std::mem::take;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use tracing::Level;
+
+use crate::runtime::application::ApplicationContext;
+use crate::runtime::fork::PerProcess;
+use crate::runtime::helper;
+
+/// How long a call waits for its events. If a single event takes that long, the log is stuck.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The memory of a queued event, without its texts.
+const EVENT_BYTES: usize = 400;
+
+static QUEUE: PerProcess<(Mutex<Queue>, Condvar)> = PerProcess::new();
+
+thread_local! {
+    /// The position of the current call's last event, or 0.
+    static OWN_EVENT: Cell<u64> = const { Cell::new(0) };
+}
+
+#[derive(Default)]
+struct Queue {
+    posted: u64,
+    written: u64,
+    bytes: usize,
+    dropped: u64,
+    /// When the helper began its present event, and how long the one before had waited.
+    progress: Option<(Instant, Duration)>,
+    /// Set when a caller has found that the present event takes too long.
+    is_stuck: bool,
+}
+
+/// Queues `write`, which holds `text` bytes. Returns false if the queue has no room for that `level`.
+/// Writes here if there is no helper, as with `on_current_runtime`.
+pub(crate) fn post(
+    level: Option<Level>,
+    text: usize,
+    write: impl FnOnce() + Send + 'static,
+) -> bool {
+    let Some(helper) = helper::SHARED.running() else {
+        write();
+        return true;
+    };
+    let (shared, now, bytes) = (QUEUE.get(), Instant::now(), EVENT_BYTES + text);
+    let mut queue = shared.0.lock();
+    let megabytes = level.map(|level| match level {
+        Level::ERROR => 7,
+        Level::WARN => 6,
+        Level::INFO => 4,
+        _ => 3,
+    });
+    if megabytes.is_some_and(|it| queue.bytes >= it << 20) {
+        return false;
+    }
+    if queue.written == queue.posted {
+        queue.progress = Some((now, Duration::ZERO));
+    }
+    (queue.posted, queue.bytes) = (queue.posted + 1, queue.bytes + bytes);
+    let application = ApplicationContext::current();
+    (application.exit_work.last_event).store(queue.posted, Ordering::Relaxed);
+    OWN_EVENT.set(queue.posted);
+    helper.post(move || {
+        let _count = scopeguard::guard(QUEUE.get(), |shared| {
+            let mut queue = shared.0.lock();
+            (queue.written, queue.bytes) = (queue.written + 1, queue.bytes - bytes);
+            (queue.progress, queue.is_stuck) = (Some((Instant::now(), now.elapsed())), false);
+            shared.1.notify_all();
+        });
+        application.with_signals(write);
+    });
+    true
+}
+
+/// Counts an event for which there was no room. The helper calls `report` at the start of each gap.
+pub(crate) fn count_dropped(report: fn(u64)) {
+    let shared = QUEUE.get();
+    let mut queue = shared.0.lock();
+    queue.dropped += 1;
+    if queue.dropped == 1 {
+        drop(queue);
+        post(None, 0, move || {
+            let dropped = take(&mut shared.0.lock().dropped);
+            report(dropped);
+        });
+    }
+}
+
+/// Returns the position of the newest event.
+pub(crate) fn newest() -> u64 {
+    QUEUE.get().0.lock().posted
+}
+
+/// Makes the event at `position` one of the current call's.
+pub(crate) fn add_own(position: u64) {
+    OWN_EVENT.set(OWN_EVENT.get().max(position));
+}
+
+/// Runs `work`, and also returns the position of the last event that it has queued, or 0.
+pub(crate) fn track<T>(work: impl FnOnce() -> T) -> (T, u64) {
+    let earlier = take_own();
+    let tracked = (work(), OWN_EVENT.get());
+    add_own(earlier);
+    tracked
+}
+
+/// Returns the position of the current call's last event, and starts the next call.
+#[inline]
+pub(crate) fn take_own() -> u64 {
+    OWN_EVENT.take()
+}
+
+/// Waits up to `timeout` for the event at `position`, unless the log is already further behind than that.
+pub(crate) fn wait_in_call(position: u64, timeout: Duration) {
+    let keeps_up = || (QUEUE.get().0.lock().progress).is_some_and(|it| it.1 < timeout);
+    if position > 0 && keeps_up() {
+        wait_for(position, timeout, Instant::now() + timeout);
+    }
+}
+
+/// Waits for the event at `position`, until the `deadline` or until one event has taken `timeout`.
+pub(super) fn wait_for(position: u64, timeout: Duration, deadline: Instant) {
+    let shared = QUEUE.get();
+    let mut queue = shared.0.lock();
+    while let Some((began, _)) = queue.progress
+        && queue.written < position.min(queue.posted)
+        && !queue.is_stuck
+    {
+        if (shared
+            .1
+            .wait_until(&mut queue, deadline.min(began + timeout)))
+        .timed_out()
+        {
+            queue.is_stuck = (queue.progress).is_some_and(|it| it.0.elapsed() >= CALL_TIMEOUT);
+            return;
+        }
+    }
+}
