@@ -22,7 +22,7 @@ pub(crate) use timeout::StallAwareTimeout;
 
 /// The longest time that a timer sleeps before the clock is read again: the
 /// runtime's timers stop while the machine is suspended.
-const MAX_SLEEP_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const MAX_SLEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the current time of the monotonic clock that measures leases.
 pub(crate) fn now() -> Instant {
@@ -110,6 +110,13 @@ pub(crate) async fn sleep_until(deadline: Instant) {
         let Some(span) = next_sleep(deadline) else {
             return;
         };
+        timer::sleep(span).await;
+    }
+}
+
+/// Sleeps until `deadline`, but no longer than [`MAX_SLEEP_INTERVAL`].
+pub(crate) async fn sleep_toward(deadline: Instant) {
+    if let Some(span) = next_sleep(deadline) {
         timer::sleep(span).await;
     }
 }

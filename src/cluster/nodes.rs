@@ -53,6 +53,7 @@ impl NodeHandle {
 }
 
 /// The nodes of one view, in the view's order.
+#[repr(align(64))] // Keeps the fields off the cache line of the `Arc`'s count, which every lease changes.
 pub(crate) struct ViewNodes {
     pub(crate) view: Arc<View>,
     handles: Vec<NodeHandle>,

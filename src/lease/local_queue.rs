@@ -84,6 +84,7 @@ pub(crate) trait Expires {
 
 /// The queues of all keys.
 #[derive(Debug)]
+#[repr(align(64))] // Keeps the fields off the cache line of the `Arc`'s count, which every call changes.
 pub(crate) struct LocalQueue<H: Expires> {
     /// A random hash seed, so that whoever chooses the keys cannot force collisions.
     seed: u64,
@@ -348,9 +349,13 @@ impl<H: Expires> LocalQueue<H> {
         }
     }
 
-    fn holder(&self, queue_id: QueueId) -> Option<Arc<H>> {
+    /// Returns when the holder's lease expires, or the waiter's `deadline` if that comes first.
+    fn next_check(&self, queue_id: QueueId, deadline: Option<Instant>) -> Instant {
         let shard = self.shard(queue_id).lock();
-        shard.queues.get(&queue_id)?.present_holder()
+        let holder = shard.queues.get(&queue_id).and_then(Queue::present_holder);
+        drop(shard);
+        let lapse = holder.map_or(Instant::MAX, |holder| holder.valid_until());
+        deadline.map_or(lapse, |deadline| deadline.min(lapse))
     }
 
     /// Ends the turn of a holder whose lease has expired (B12). Otherwise a guard that is never

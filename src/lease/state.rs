@@ -235,9 +235,11 @@ impl Lease {
 
     /// Returns the view of the last successful extend, or `None` if that is the view of the grant.
     pub(crate) fn later_view(&self) -> Option<Arc<ViewNodes>> {
-        self.read(|lease_state| {
-            let at = &lease_state.base().at;
-            (!Arc::ptr_eq(at, &self.view_nodes)).then(|| Arc::clone(at))
-        })
+        self.read(|lease_state| self.later_view_in(lease_state))
+    }
+
+    pub(super) fn later_view_in(&self, lease_state: &LeaseState<Arc<ViewNodes>>) -> Option<Arc<ViewNodes>> {
+        let at = &lease_state.base().at;
+        (!Arc::ptr_eq(at, &self.view_nodes)).then(|| Arc::clone(at))
     }
 }

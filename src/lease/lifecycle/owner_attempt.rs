@@ -112,8 +112,8 @@ impl Drop for OwnerFuture {
 /// sending if the key has several nodes, or other nodes must confirm the view (G3).
 fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     let at = &lease.view_nodes;
-    let (placement, t0) =
-        lease.read(|lease_state| (lease_state.base().placement, lease_state.began()));
+    let mut state = lease.state.lock();
+    let (placement, t0) = (state.lease_state.base().placement, state.lease_state.began());
     let &[owner] = placement.nodes() else {
         return false;
     };
@@ -121,7 +121,6 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     if !probes.is_empty() {
         return false;
     }
-    let mut state = lease.state.lock();
     state.phase = Phase::Asked(AttemptProgress::default());
     let (ttl, count) = lease.requested_ttl_and_fences(&state.lease_state);
     drop(state);

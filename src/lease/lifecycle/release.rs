@@ -31,9 +31,9 @@ impl Lease {
     /// Sends RELEASE to every node that may have an entry. [`Self::poll_released`] reports the
     /// result from the nodes of the last successful acquire or extend.
     pub(crate) fn release(self: &Arc<Self>, now: Instant) {
-        let later = self.later_view();
-        let last = later.as_ref().unwrap_or(&self.view_nodes);
         let mut state = self.state.lock();
+        let later = self.later_view_in(&state.lease_state);
+        let last = later.as_ref().unwrap_or(&self.view_nodes);
         state.phase = Phase::Released(ReleaseProgress {
             sent_at: now,
             votes: ReleaseVotes::default(),

@@ -27,7 +27,8 @@ use crate::proto::time::Instant;
 impl Lease {
     /// Schedules the lease's renewals, if keep-alive was requested.
     pub(crate) fn start_keep_alive(self: &Arc<Self>) {
-        let Some(keep_alive) = self.read(|lease_state| lease_state.terms().keep_alive) else {
+        let state = self.state.lock();
+        let Some(keep_alive) = state.lease_state.terms().keep_alive else {
             return;
         };
         // A retained lease has a full TTL left until its retention ends. Keep-alive starts then.
@@ -37,7 +38,8 @@ impl Lease {
             return;
         }
         let node_timeout = self.view_nodes.node_timeout(self.ttl);
-        let due = self.read(|lease_state| lease_state.first_wake(clock::now(), node_timeout));
+        let due = state.lease_state.first_wake(clock::now(), node_timeout);
+        drop(state);
         let item = Arc::clone(self) as Arc<dyn Due>;
         // Once the task has ended, the lease lapses at its end.
         let _ = self.context.scheduler.schedule(item, due);

@@ -9,7 +9,6 @@ use crate::error::Error;
 use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::local_queue::{Expires, QueueHistory};
 use crate::node::wait_queue::SavedEntry;
-use crate::runtime::wake;
 
 /// A summary of this process's callers for one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,11 +78,23 @@ pub(super) struct Waiters<H: Expires> {
 
 /// Ensures that some waiter watches for the current lease's expiry: a waiter that leaves wakes
 /// another one to take over.
-pub(super) struct Watch(pub(super) Arc<Notify>);
+pub(super) struct Watch {
+    pub(super) notify: Arc<Notify>,
+    is_needed: bool,
+}
+
+impl Watch {
+    /// Called when the waiter gets the turn, and so there is no lease left to watch.
+    pub(super) fn end(&mut self) {
+        self.is_needed = false;
+    }
+}
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.0.notify_one();
+        if self.is_needed {
+            self.notify.notify_one();
+        }
     }
 }
 
@@ -140,21 +151,18 @@ impl<H: Expires> Queue<H> {
         line.waiters.pop_front()
     }
 
-    /// Records that the current turn's owner holds the key, and applies a pending recall.
-    pub(super) fn hold(&mut self, holder: &Arc<H>) {
+    /// Records that the current turn's owner holds the key, and applies a pending recall. Returns
+    /// the watch of the key's waiters, if there are any.
+    pub(super) fn hold(&mut self, holder: &Arc<H>) -> Option<Arc<Notify>> {
         self.holder = Arc::downgrade(holder);
         self.held_in = self.ticket;
-        if let Some(contention) = &mut self.contention {
-            if contention.recalled_in == self.ticket {
-                holder.recall();
-            }
-            contention.met = None;
-            contention.saved_entry = None;
-            if let Some(line) = &contention.line {
-                line.watch.notify_one();
-                wake::record_wake();
-            }
+        let contention = self.contention.as_mut()?;
+        if contention.recalled_in == self.ticket {
+            holder.recall();
         }
+        contention.met = None;
+        contention.saved_entry = None;
+        Some(Arc::clone(&contention.line.as_ref()?.watch))
     }
 
     /// Makes waiters that time out report the key as held in the current turn.
@@ -224,7 +232,11 @@ impl<H: Expires> Queue<H> {
         }
         let (sender, receiver) = oneshot::channel();
         line.waiters.push_back(sender);
-        (receiver, Watch(Arc::clone(&line.watch)), turn)
+        let watch = Watch {
+            notify: Arc::clone(&line.watch),
+            is_needed: true,
+        };
+        (receiver, watch, turn)
     }
 
     /// Returns a summary of this process's callers for the key.

@@ -10,6 +10,7 @@ use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::{Expires, LocalQueue, QueueId};
 use crate::node::wait_queue::SavedEntry;
 use crate::proto::time::Instant;
+use crate::runtime::wake;
 
 /// The right to contend for a key, and then to hold it.
 #[derive(Debug)]
@@ -86,8 +87,15 @@ impl<H: Expires> Ticket<H> {
             self.idle.is_none() && !self.is_handed,
             "the idle lease comes first"
         );
+        let mut watch = None;
         self.queues
-            .on_turn(self.place, self.number, |queue| queue.hold(holder));
+            .on_turn(self.place, self.number, |queue| watch = queue.hold(holder));
+        // The waiters see a longer lease in time, when their timers next wake them.
+        let is_brief = || holder.valid_until() <= clock::now() + clock::MAX_SLEEP_INTERVAL;
+        if let Some(watch) = watch.filter(|_| is_brief()) {
+            watch.notify_one();
+            wake::record_wake();
+        }
         HeldTurn {
             queues: Arc::clone(&self.queues),
             place: self.place,

@@ -33,12 +33,10 @@ impl<H: Expires + Send + Sync> QueueWait<H> {
             let _waiting = self.queues.counters.waiting.enter();
             // One `select!` and no nested future, for the same reason.
             loop {
-                let lapse = self.queues.holder(self.place);
-                let lapse = lapse.map(|holder| holder.valid_until());
-                let wake = lapse.into_iter().chain(self.deadline).min();
                 tokio::select! {
                     biased;
                     ticket = &mut self.receiver => {
+                        self.watch.end();
                         // A sender is only dropped together with the queues, or by
                         // `close`.
                         return match ticket {
@@ -49,9 +47,9 @@ impl<H: Expires + Send + Sync> QueueWait<H> {
                             Err(_) => Err(self.queues.ahead(self.place, self.since)),
                         };
                     }
-                    // The holder has changed or a waiter has left: recompute the expiry timer.
-                    () = self.watch.0.notified() => {}
-                    () = clock::sleep_until(wake.unwrap_or(Instant::MAX)) => {
+                    // A brief lease has begun, or a waiter has left: recompute the expiry timer.
+                    () = self.watch.notify.notified() => {}
+                    () = clock::sleep_toward(self.queues.next_check(self.place, self.deadline)) => {
                         if self.deadline.is_some_and(|deadline| clock::now() >= deadline) {
                             return Err(self.queues.ahead(self.place, self.since));
                         }

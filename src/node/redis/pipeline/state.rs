@@ -79,6 +79,7 @@ pub(crate) struct Pipeline {
 }
 
 #[derive(Debug, Default)]
+#[repr(align(64))] // Keeps the fields that every request reads off the cache lines that it changes.
 struct State {
     queue: Queue,
     /// The latest time at which the node's task checks deadlines.
