@@ -238,7 +238,10 @@ impl Lease {
         self.read(|lease_state| self.later_view_in(lease_state))
     }
 
-    pub(super) fn later_view_in(&self, lease_state: &LeaseState<Arc<ViewNodes>>) -> Option<Arc<ViewNodes>> {
+    pub(super) fn later_view_in(
+        &self,
+        lease_state: &LeaseState<Arc<ViewNodes>>,
+    ) -> Option<Arc<ViewNodes>> {
         let at = &lease_state.base().at;
         (!Arc::ptr_eq(at, &self.view_nodes)).then(|| Arc::clone(at))
     }

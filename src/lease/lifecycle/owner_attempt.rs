@@ -113,7 +113,10 @@ impl Drop for OwnerFuture {
 fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
     let at = &lease.view_nodes;
     let mut state = lease.state.lock();
-    let (placement, t0) = (state.lease_state.base().placement, state.lease_state.began());
+    let (placement, t0) = (
+        state.lease_state.base().placement,
+        state.lease_state.began(),
+    );
     let &[owner] = placement.nodes() else {
         return false;
     };
