@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use rand::rngs::SmallRng;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -248,6 +250,12 @@ pub trait Contender: Send + Sync {
     /// Runs one turn under `load`.
     fn turn<'a>(&'a self, load: &'a Load) -> Boxed<'a, Result<Turn, Fault>>;
 
+    /// Like [`turn`](Self::turn), with the pairs of all tasks in one stream.
+    #[doc(hidden)]
+    fn turn_in_stream<'a>(&'a self, _: &'a Load) -> Boxed<'a, Result<Turn, Fault>> {
+        Box::pin(async { Err("this contender cannot run in a stream".into()) })
+    }
+
     /// Returns the safety violations so far.
     fn faults(&self) -> Faults;
 
@@ -280,23 +288,27 @@ impl<L: Locker> Checked<L> {
         }
     }
 
-    async fn run(&self, load: &Load) -> Result<Turn, Fault> {
+    async fn run(&self, load: &Load, is_stream: bool) -> Result<Turn, Fault> {
         let cpu_before = cpu_time();
         let schedule = Arc::new(Schedule::new(load));
+        let callers = (0..load.tasks).map(|index| LoadTask {
+            locker: self.locker.clone(),
+            keys: Arc::clone(&self.keys),
+            schedule: Arc::clone(&schedule),
+            lane: Lane {
+                index,
+                of: load.tasks,
+            },
+            hold: load.hold,
+            limit: load.limit,
+            random: rand::make_rng(),
+            last_end: None,
+        });
         let mut tasks = JoinSet::new();
-        for index in 0..load.tasks {
-            let task = LoadTask {
-                locker: self.locker.clone(),
-                keys: Arc::clone(&self.keys),
-                schedule: Arc::clone(&schedule),
-                lane: Lane {
-                    index,
-                    of: load.tasks,
-                },
-                hold: load.hold,
-                limit: load.limit,
-            };
-            tasks.spawn(task.run());
+        if is_stream {
+            tasks.spawn(run_in_stream(callers.collect()));
+        } else {
+            tasks.extend(callers.map(LoadTask::run));
         }
         if let Pace::Open(_) = load.pace {
             // On its own thread: the runtime's timer counts whole milliseconds.
@@ -307,7 +319,7 @@ impl<L: Locker> Checked<L> {
         let logs = tasks.join_all().await;
         turn.cpu_time = Some(cpu_time() - cpu_before);
         let (mut done, mut unreleased) = (Vec::new(), Vec::new());
-        for log in logs {
+        for log in logs.into_iter().flatten() {
             turn.longest_failure = turn.longest_failure.max(log.longest_failure);
             done.extend(log.done);
             unreleased.extend(log.unreleased);
@@ -324,7 +336,11 @@ impl<L: Locker> Checked<L> {
 
 impl<L: Locker> Contender for Checked<L> {
     fn turn<'a>(&'a self, load: &'a Load) -> Boxed<'a, Result<Turn, Fault>> {
-        Box::pin(self.run(load))
+        Box::pin(self.run(load, false))
+    }
+
+    fn turn_in_stream<'a>(&'a self, load: &'a Load) -> Boxed<'a, Result<Turn, Fault>> {
+        Box::pin(self.run(load, true))
     }
 
     fn faults(&self) -> Faults {
@@ -444,6 +460,9 @@ struct LoadTask<L> {
     lane: Lane,
     hold: Duration,
     limit: Option<Duration>,
+    random: SmallRng,
+    /// When its previous pair ended.
+    last_end: Option<u64>,
 }
 
 /// One task's records of a turn.
@@ -459,46 +478,67 @@ struct Log {
     first_failure: Option<String>,
 }
 
+/// Runs all `callers` in the current task. Each pair is a new future in the stream, as in `buffer_unordered`.
+async fn run_in_stream<L: Locker>(mut callers: Vec<LoadTask<L>>) -> Vec<Log> {
+    async fn next<'a, L: Locker>(
+        (caller, log): (&'a mut LoadTask<L>, &'a mut Log),
+    ) -> Option<(&'a mut LoadTask<L>, &'a mut Log)> {
+        caller.next_pair(log).await.then_some((caller, log))
+    }
+
+    let mut logs: Vec<_> = callers.iter().map(|_| Log::default()).collect();
+    let mut pairs: FuturesUnordered<_> = callers.iter_mut().zip(&mut logs).map(next).collect();
+    while let Some(caller) = pairs.next().await {
+        pairs.extend(caller.map(next));
+    }
+    drop(pairs);
+    logs
+}
+
 impl<L: Locker> LoadTask<L> {
-    async fn run(self) -> Log {
+    async fn run(mut self) -> Vec<Log> {
         let mut log = Log::default();
-        let mut random: SmallRng = rand::make_rng();
-        let mut last = now();
-        let mut is_first = true;
-        while let Some(asked) = self.schedule.next(last).await {
-            let key = self.keys.draw(self.lane, &mut random);
-            let paired = match self.limit {
-                None => self.pair(key, asked, &mut log).await,
-                Some(limit) => {
-                    let pair = tokio::time::timeout(limit, self.pair(key, asked, &mut log));
-                    // Boxed to keep the task small when there is no timeout.
-                    let paired = Box::pin(pair).await;
-                    paired.unwrap_or_else(|_| Err("given up".into()))
-                }
-            };
-            if std::mem::take(&mut is_first) {
-                self.schedule.prepared();
+        while self.next_pair(&mut log).await {}
+        vec![log]
+    }
+
+    /// Runs one pair, or returns false if the turn is over.
+    async fn next_pair(&mut self, log: &mut Log) -> bool {
+        let Some(asked) = self.schedule.next(self.last_end.unwrap_or_else(now)).await else {
+            return false;
+        };
+        let key = self.keys.draw(self.lane, &mut self.random);
+        let paired = match self.limit {
+            None => self.pair(key, asked, log).await,
+            Some(limit) => {
+                let pair = tokio::time::timeout(limit, self.pair(key, asked, log));
+                // Boxed to keep the task small when there is no timeout.
+                let paired = Box::pin(pair).await;
+                paired.unwrap_or_else(|_| Err("given up".into()))
             }
-            if let Err(fault) = &paired {
-                log.failures += 1;
-                log.longest_failure = log
-                    .longest_failure
-                    .max(Duration::from_nanos(now().saturating_sub(asked)));
-                log.first_failure.get_or_insert_with(|| fault.to_string());
-                log.unreleased.extend(log.open.take());
-                // A dead node fails immediately, so pause to avoid a retry storm.
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            last = now();
-            if let (Ok(outcome), Some(grant)) = (paired, log.open.take()) {
-                log.done.push(Grant {
-                    done: last,
-                    was_late: outcome == ReleaseOutcome::Late,
-                    ..grant
-                });
-            }
+        };
+        if self.last_end.is_none() {
+            self.schedule.prepared();
         }
-        log
+        if let Err(fault) = &paired {
+            log.failures += 1;
+            log.longest_failure = log
+                .longest_failure
+                .max(Duration::from_nanos(now().saturating_sub(asked)));
+            log.first_failure.get_or_insert_with(|| fault.to_string());
+            log.unreleased.extend(log.open.take());
+            // A dead node fails immediately, so pause to avoid a retry storm.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let done = *self.last_end.insert(now());
+        if let (Ok(outcome), Some(grant)) = (paired, log.open.take()) {
+            log.done.push(Grant {
+                done,
+                was_late: outcome == ReleaseOutcome::Late,
+                ..grant
+            });
+        }
+        true
     }
 
     async fn pair(&self, key: usize, asked: u64, log: &mut Log) -> Result<ReleaseOutcome, Fault> {

@@ -90,7 +90,9 @@ fn a_workload_runs_on_a_configured_cluster_with_tls_and_leaves_no_key_or_secret(
         .iter()
         .map(|row| row["nodes"].as_u64().unwrap())
         .collect();
-    assert_eq!(nodes, [1, 1, 4, 4, 3].repeat(2), "{shown}");
+    let (all, streams) = ([1, 1, 4, 4, 3].as_slice(), [1, 1].as_slice());
+    assert_eq!(nodes, [all, streams, all].concat(), "{shown}");
+    assert!(shown.contains("a stream against rslock's"), "{shown}");
     for row in rows {
         assert!(
             row["pairs_per_s"]

@@ -7,6 +7,7 @@ use crate::run::mode_name;
 
 /// The names under which the scene records its measurements.
 pub(crate) const FULL_SPEED: &str = "full speed";
+pub(crate) const STREAM: &str = "stream";
 pub(crate) const FIXED_RATE: &str = "fixed rate";
 
 /// Returns one table for each load.
@@ -58,6 +59,7 @@ fn table(measurements: &[Measurement]) -> Option<Table> {
     let title = match first.about.scene {
         FULL_SPEED if first.tasks == 1 => "At full speed, with one task".to_owned(),
         FULL_SPEED => format!("At full speed, with {} tasks", first.tasks),
+        STREAM => format!("At full speed, with {} calls in one stream", first.tasks),
         FIXED_RATE => format!("At {} locks per second", first.rate?),
         _ => return None,
     };

@@ -1,5 +1,5 @@
 //! Sharded or quorum? Both modes and rslock run the user's workload on the same servers: first as fast
-//! as they can, and then at a fixed rate, which shows the latency without saturation.
+//! as they can, in separate tasks and in one stream, and then at a fixed rate, which shows the latency without saturation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +7,13 @@ use std::time::Duration;
 use super::exclusion;
 use crate::Fault;
 use crate::contenders::fleet::Fleet;
+use crate::contenders::in_stream::InStream;
 use crate::contenders::rslock::RSLOCK;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load, Pace};
 use crate::peers::Site;
 use crate::report::comparison::Comparison;
-use crate::report::overview::{FIXED_RATE, FULL_SPEED};
+use crate::report::overview::{FIXED_RATE, FULL_SPEED, STREAM};
 use crate::resources::raise_open_file_limit;
 use crate::rounds::{Entry, Figure, MeasurementId, Plan, tasks_of};
 use crate::run::{Run, mode_name};
@@ -64,6 +65,10 @@ pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
     let tasks = run.workload.tasks.clone();
     for &count in &tasks {
         let mut entries = entries(run, &contenders, FULL_SPEED, run.load(count))?;
+        // A stream of one call is a plain task.
+        if count > 1 && Some(&count) == tasks.last() {
+            entries.extend(streams(run, &contenders, count)?);
+        }
         run.compete(run.plan, &mut entries).await?;
         let suffix = if tasks.len() > 1 {
             format!(", {}", tasks_of(count))
@@ -265,13 +270,24 @@ fn entries(
     contenders.iter().map(entry).collect()
 }
 
+/// Returns entries for the contenders on one node, each with `calls` in one stream.
+fn streams(run: &Run<'_>, contenders: &[Named], calls: usize) -> Result<Vec<Entry>, Fault> {
+    let on_one_node = contenders.iter().filter(|it| it.0.nodes == 1).cloned();
+    let streams: Vec<Named> = on_one_node
+        .map(|(about, contender)| (about, Arc::new(InStream(contender)) as _))
+        .collect();
+    entries(run, &streams, STREAM, run.load(calls))
+}
+
 fn compare(run: &mut Run<'_>, entries: &[Entry], quorum: Option<usize>, suffix: &str) {
     let nodes = run.stage.nodes.len();
-    let find = |name: &str, nodes| {
-        entries
-            .iter()
-            .find(|entry| entry.about.contender == name && entry.about.nodes == nodes)
+    let find_in = |scene, name: &str, nodes| {
+        entries.iter().find(|entry| {
+            let about = &entry.about;
+            (about.scene, &*about.contender, about.nodes) == (scene, name, nodes)
+        })
     };
+    let find = |name: &str, nodes| find_in(FULL_SPEED, name, nodes);
     let own = |nodes, replicas| find(&mode_name(replicas), nodes);
     let libraries = ["ringlock", RSLOCK.name];
     let mut pairs = vec![(
@@ -304,6 +320,19 @@ fn compare(run: &mut Run<'_>, entries: &[Entry], quorum: Option<usize>, suffix: 
             own(1, 1),
         ));
     }
+    let stream = find_in(STREAM, &mode_name(1), 1);
+    pairs.push((
+        "a stream against rslock's".to_owned(),
+        libraries,
+        stream,
+        find_in(STREAM, RSLOCK.name, 1),
+    ));
+    pairs.push((
+        "a stream against separate tasks".to_owned(),
+        ["the stream", "the set of tasks"],
+        stream,
+        own(1, 1),
+    ));
     for (what, [name, other_name], own, other) in pairs {
         if let Some((own, other)) = own.zip(other) {
             let rounds = ratios(&own.throughput(), &other.throughput());
