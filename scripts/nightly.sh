@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 stages=(
   minimum-rust features fuzz-targets metrics-version compatibility platforms installs
   repetitions least-privilege documents object-store default-times rolling-restarts
-  benches data-loss instructions simulation recovery torture slewed-clocks deployments tla model
+  benches data-loss instructions lone simulation recovery torture slewed-clocks deployments tla model
 )
 
 stage_minimum-rust() {
@@ -88,6 +88,13 @@ stage_benches() { cargo test --workspace --all-features --no-fail-fast --benches
 stage_data-loss() { cargo bench --bench modes -- --only restarts --only limits --max-ttl 10s; }
 
 stage_instructions() { scripts/instructions.sh; }
+
+# The instruction budgets leave out ringlock's threads. This bounds what they add to a lone caller's wait.
+stage_lone() {
+  command -v jq >/dev/null || install_package jq jq jq jq
+  cargo run --release --package ringlock-bench -- --quick --only lone --rounds 9 --json |
+    jq --exit-status '.comparisons[] | select(.sides == ["ringlock", "rslock"]) | .figure | debug | . != null and . <= 1.35'
+}
 
 stage_simulation() { SIMULATION_SEEDS=5000 cargo test --release --package ringlock-proto --test simulation; }
 

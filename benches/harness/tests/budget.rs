@@ -1,4 +1,4 @@
-//! What an acquire and its release may allocate in the client, and what a held lease
+//! What an acquire and its release may allocate and spawn in the client, and what a held lease
 //! and an idle waiter may occupy. It needs an idle machine, where batches are fuller and the
 //! checks that fall due by the clock are fewer: `scripts/check.sh` runs it alone.
 //! `scripts/instructions.sh` counts instructions.
@@ -8,6 +8,9 @@
     clippy::print_stdout,
     reason = "a test panics where it fails, and prints what it measured"
 )]
+
+#[path = "budget/spawned_tasks.rs"]
+mod spawned_tasks;
 
 use std::alloc::System;
 use std::pin::Pin;
@@ -93,9 +96,12 @@ const RETRYING_CALL_BYTES: usize = 4_200;
 /// The most bytes that a connection keeps after a burst.
 const AFTER_BURST_BYTES: usize = 8_000;
 
+/// The most bytes that a router keeps for a runtime that has ended.
+const ENDED_RUNTIME_BYTES: usize = 8;
+
 const BURST_TIMEOUT: Duration = Duration::from_secs(2);
 
-// One test: the allocator counts for the whole process.
+// One test: the allocator and the numbers of tasks count for the whole process.
 #[test]
 #[ignore = "needs an idle machine: scripts/check.sh"]
 fn budgets_are_kept() {
@@ -140,10 +146,19 @@ fn budgets_are_kept() {
             runtime.block_on(after_burst()),
             AFTER_BURST_BYTES,
         ),
+        ("past runtime", ended_runtime(), ENDED_RUNTIME_BYTES),
     ] {
         let line = format!("a {what}: {bytes} bytes (of {most})");
         println!("{line}");
         if bytes > most {
+            over.push(line);
+        }
+    }
+    for (pattern, most) in spawned_tasks::BUDGETS {
+        let tasks = spawned_tasks::per_lock(pattern);
+        let line = format!("{pattern:?}: {tasks:.2} tasks for each lock (of {most})");
+        println!("{line}");
+        if tasks > most {
             over.push(line);
         }
     }
@@ -213,6 +228,22 @@ async fn after_burst() -> usize {
         tokio::time::sleep(BURST_TIMEOUT / 20).await;
     }
     kept()
+}
+
+/// Returns the bytes that a router keeps for a runtime that has only released a lock, on average.
+fn ended_runtime() -> usize {
+    fn run<T>(call: impl IntoFuture<Output = T>) -> T {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().unwrap();
+        runtime.block_on(call.into_future())
+    }
+
+    let router = run(Router::in_memory(1)).unwrap();
+    let lock = |_| _ = run(run(router.acquire("job")).unwrap().release()).unwrap();
+    (0..WARM_UP).for_each(lock);
+    let region = Region::new(ALLOCATOR);
+    (0..COUNTED_AT_REST).for_each(lock);
+    each(&region)
 }
 
 /// Counts the answers to releases of free keys.

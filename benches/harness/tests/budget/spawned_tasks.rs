@@ -1,0 +1,72 @@
+//! How many tasks a lock spawns in the guide's patterns, with the default settings and two workers.
+//! Each such task can wake another worker, which costs more than the rest of the lock.
+
+use futures_util::{StreamExt, stream};
+use ringlock::{Guard, Init, Router};
+use ringlock_test_support::RedisServer;
+use tokio::task::JoinSet;
+
+const LOCKS: usize = 25_600;
+const IN_FLIGHT: usize = 256;
+const CONTENDED_KEYS: usize = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Pattern {
+    SeparateTasks,
+    /// `buffer_unordered` in a spawned task.
+    Stream,
+    SelectsOnLost,
+    Contended,
+}
+
+/// The most tasks for each lock. A caller that passes a key on to another may spawn one.
+pub(crate) const BUDGETS: [(Pattern, f64); 4] = [
+    (Pattern::SeparateTasks, 0.5),
+    (Pattern::Stream, 0.5),
+    (Pattern::SelectsOnLost, 0.5),
+    (Pattern::Contended, 1.5),
+];
+
+async fn lock(router: Router, pattern: Pattern, number: usize) {
+    let key = match pattern {
+        Pattern::Contended => number % CONTENDED_KEYS,
+        _ => number,
+    };
+    let work = async |lease: &Guard| {
+        if pattern == Pattern::SelectsOnLost {
+            tokio::select! {
+                biased;
+                loss = lease.lost() => unreachable!("a lease was lost: {loss}"),
+                () = async {} => {}
+            }
+        }
+    };
+    router.with(key as u64, work).await.unwrap();
+}
+
+/// tokio numbers the tasks of a process consecutively.
+fn tasks_so_far() -> f64 {
+    tokio::spawn(async {}).id().to_string().parse().unwrap()
+}
+
+#[tokio::main(worker_threads = 2)]
+pub(crate) async fn per_lock(pattern: Pattern) -> f64 {
+    let server = RedisServer::start();
+    let builder = Router::builder().node("a", server.url()).init(Init::Now);
+    let router = builder.connect().await.unwrap();
+    let (before, mut callers) = (tasks_so_far(), JoinSet::new());
+    let calls = |first, step| {
+        let router = router.clone();
+        stream::iter((first..LOCKS).step_by(step)).map(move |it| lock(router.clone(), pattern, it))
+    };
+    if pattern == Pattern::Stream {
+        callers.spawn(calls(0, 1).buffer_unordered(IN_FLIGHT).collect());
+    } else {
+        callers.extend((0..IN_FLIGHT).map(|first| calls(first, IN_FLIGHT).for_each(|call| call)));
+    }
+    callers.join_all().await;
+    assert_eq!(router.stats().granted, LOCKS as u64);
+    let spawned = tasks_so_far() - before;
+    assert!(spawned > 1.0, "the tasks are not counted");
+    spawned / LOCKS as f64
+}
