@@ -53,27 +53,24 @@ pub(crate) fn resume<T>(polled: Poll<T>) -> Poll<T> {
     polled
 }
 
-/// Resumes the caller of an async function when it is dropped.
-pub(crate) struct Resume {
-    /// Events after this position count as the call's own.
-    since: Option<u64>,
-}
+/// Resumes the caller of an async function when it is dropped. The events after its position in
+/// the log, if it has one, count as the call's own.
+pub(crate) struct Resume(Option<u64>);
 
 impl Resume {
     pub(crate) fn on_return() -> Self {
-        Self { since: None }
+        Self(None)
     }
 
     /// For a call that the router's tasks carry out and report, such as a connect.
     pub(crate) fn after_events() -> Self {
-        let since = Some(log::newest());
-        Self { since }
+        Self(Some(log::newest()))
     }
 }
 
 impl Drop for Resume {
     fn drop(&mut self) {
-        if self.since.is_some_and(|since| log::newest() > since) {
+        if self.0.is_some_and(|since| log::newest() > since) {
             log::add_own(log::newest());
         }
         return_to_caller();

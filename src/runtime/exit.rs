@@ -196,12 +196,9 @@ impl Shutdown {
                 routers: Vec::new(),
                 origin: ProcessOrigin::current(),
             });
-            let routers = &mut shutdown.routers;
-            if !routers
-                .iter()
-                .any(|it| Arc::ptr_eq(&it.runtime, &work.runtime))
-            {
-                routers.push(work.clone());
+            let is_same = |it: &Awaited| Arc::ptr_eq(&it.runtime, &work.runtime);
+            if !shutdown.routers.iter().any(is_same) {
+                shutdown.routers.push(work.clone());
             }
             update(shutdown, &work);
         });

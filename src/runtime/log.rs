@@ -135,11 +135,8 @@ pub(super) fn wait_for(position: u64, timeout: Duration, deadline: Instant) {
         && queue.written < position.min(queue.posted)
         && !queue.is_stuck
     {
-        if (shared
-            .1
-            .wait_until(&mut queue, deadline.min(began + timeout)))
-        .timed_out()
-        {
+        let limit = deadline.min(began + timeout);
+        if shared.1.wait_until(&mut queue, limit).timed_out() {
             queue.is_stuck = (queue.progress).is_some_and(|it| it.0.elapsed() >= CALL_TIMEOUT);
             return;
         }

@@ -13,7 +13,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
-use std::mem::{replace, take};
+use std::mem::replace;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -43,8 +43,8 @@ pub(crate) trait Batching: Send + Sync + 'static {
 }
 
 thread_local! {
-    /// Inside [`Relay::batch`]: its runtime, and the callers there that have been answered.
-    static BATCH: RefCell<Option<(Id, Vec<Waker>)>> = const { RefCell::new(None) };
+    /// Inside [`Relay::batch`], its runtime. Also the callers there that have been answered.
+    static BATCH: RefCell<(Option<Id>, Vec<Waker>)> = const { RefCell::new((None, Vec::new())) };
     static HAS_WOKEN: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -69,9 +69,8 @@ impl Caller {
     #[must_use = "wake it outside of all mutexes"]
     pub(crate) fn answer(&mut self) -> Option<Waker> {
         let _ = BATCH.try_with(|batch| {
-            if let Some((runtime, wakers)) = &mut *batch.borrow_mut()
-                && self.runtime.take_if(|it| it == runtime).is_some()
-            {
+            let (runtime, wakers) = &mut *batch.borrow_mut();
+            if self.runtime.take_if(|it| Some(*it) == *runtime).is_some() {
                 wakers.extend(self.waker.take());
             }
         });
@@ -104,8 +103,6 @@ pub(crate) fn take_wake() -> bool {
 pub(crate) struct Relay {
     /// The runtime that created the router, unless the connection runs there itself.
     runtime: Option<Handle>,
-    /// Empty between batches, and kept for its allocation.
-    answered: Vec<Waker>,
     relayed: Arc<Mutex<Relayed>>,
 }
 
@@ -124,7 +121,6 @@ impl Relay {
         let runtime = ApplicationContext::current().runtime;
         Self {
             runtime: runtime.filter(|_| helper::must_not_block()),
-            answered: Vec::new(),
             relayed: Arc::default(),
         }
     }
@@ -142,21 +138,17 @@ impl Relay {
         else {
             return deliver();
         };
-        BATCH.set(Some((runtime.id(), take(&mut self.answered))));
+        BATCH.with_borrow_mut(|it| it.0 = Some(runtime.id()));
         // The batch ends even in a panic, because other routers share the thread.
-        let open = scopeguard::guard(&mut self.answered, |it| {
-            *it = BATCH.take().map(|it| it.1).unwrap_or_default();
-        });
+        scopeguard::defer!(BATCH.with_borrow_mut(|it| it.0 = None));
         deliver();
-        drop(open);
-        if self.answered.is_empty() {
+        if BATCH.with_borrow(|it| it.1.is_empty()) {
             return;
         }
         let mut relayed = self.relayed.lock();
-        relayed.wakers.append(&mut self.answered);
-        relayed
-            .deadline
-            .get_or_insert_with(|| Instant::now() + WORKER_TIMEOUT);
+        BATCH.with_borrow_mut(|it| relayed.wakers.append(&mut it.1));
+        let deadline = || Instant::now() + WORKER_TIMEOUT;
+        relayed.deadline.get_or_insert_with(deadline);
         if !replace(&mut relayed.has_timer, true) {
             tokio::spawn(wake_when_overdue(Arc::clone(&self.relayed)));
         }
@@ -167,16 +159,14 @@ impl Relay {
         if relayed.tasks < runtime.metrics().num_workers() {
             relayed.tasks += 1;
             drop(relayed);
-            runtime.spawn(wake_in_runtime(
-                Arc::clone(&self.relayed),
-                Arc::clone(sender),
-            ));
+            let task = wake_in_runtime(Arc::clone(&self.relayed), Arc::clone(sender));
+            runtime.spawn(task);
         }
     }
 
     /// Frees the capacity that a burst has left.
     pub(crate) fn shrink(&mut self) {
-        self.answered.shrink_to_fit();
+        BATCH.with_borrow_mut(|it| it.1.shrink_to_fit());
         self.relayed.lock().wakers.shrink_to_fit();
     }
 }
@@ -197,14 +187,14 @@ async fn wake_in_runtime(relayed: Arc<Mutex<Relayed>>, sender: Arc<impl Batching
         // Goes to the back of the worker's queue. Unlike after `yield_now`, another worker can take
         // this task from there if the next one blocks.
         let mut has_yielded = false;
-        poll_fn(|context| match replace(&mut has_yielded, true) {
-            true => Poll::Ready(()),
-            false => {
-                context.waker().wake_by_ref();
-                Poll::Pending
+        let requeue = poll_fn(|context| {
+            if replace(&mut has_yielded, true) {
+                return Poll::Ready(());
             }
-        })
-        .await;
+            context.waker().wake_by_ref();
+            Poll::Pending
+        });
+        requeue.await;
         sender.send_held();
     }
 }

@@ -19,7 +19,7 @@ use crate::proto::node::message::ViewId;
 use crate::runtime::helper;
 use crate::telemetry::emit::{emit, site};
 use crate::telemetry::metrics::Outcome;
-use crate::telemetry::notice;
+use crate::telemetry::notice::notice;
 use crate::telemetry::span::{self, CallSpan};
 
 const ACQUIRE: &str = "ringlock::acquire";
@@ -119,17 +119,17 @@ pub(crate) fn still_out(node: &str, address: &dyn fmt::Display, error: &NodeErro
 pub(crate) fn fields_ignored(address: &dyn fmt::Display, fields: &[&str]) {
     emit!(WARN, NODE, event = "fields_ignored", address = %Plain(address), fields = fields.join(", "), "the node's url has parameters that ringlock ignores");
     for name in fields.iter().filter(|it| resembles_setting(it)) {
-        notice::print_without_subscriber(&Plain(format_args!(
+        notice!(
             "warning: the parameter {name} of {address} is ignored: check its spelling, or set it under [router] or in the builder"
-        )));
+        );
     }
     for name in fields
         .iter()
         .filter(|it| crate::config::node_url::may_concern_safety(it))
     {
-        notice::print_without_subscriber(&Plain(format_args!(
+        notice!(
             "warning: the parameter {name} of {address} is ignored: select TLS and the database as in rediss://host/3, and configure certificates under [tls]"
-        )));
+        );
     }
 }
 
@@ -192,47 +192,23 @@ pub(crate) fn whole(node: &str) {
 
 /// A node is sealed. This router cancels the seal after `wait`, if it is still running then.
 pub(crate) fn sealed(node: &str, wait: Duration) {
-    notice::print_wait(
-        wait,
-        &Plain(format_args!(
-            "node {node} is sealed: it grants nothing until its server has restarted or the seal is canceled, either by `ringlock seal --undo NODE` or by a router that keeps running for {:?}",
-            whole_millis(wait)
-        )),
-    );
+    notice!(wait: wait, "node {node} is sealed: it grants nothing until its server has restarted or the seal is canceled, either by `ringlock seal --undo NODE` or by a router that keeps running for {:?}", whole_millis(wait));
 }
 
 /// A sealed node is back, but this process did not watch its clock across the restart (M9).
 pub(crate) fn unwatched(node: &str, wait: Duration) {
-    notice::print_wait(
-        wait,
-        &Plain(format_args!(
-            "node {node} is back from a sealed restart, but this process has not verified that its clock stayed steady: the node grants nothing for {:?}, unless another router has verified it",
-            whole_millis(wait)
-        )),
-    );
+    notice!(wait: wait, "node {node} is back from a sealed restart, but this process has not verified that its clock stayed steady: the node grants nothing for {:?}, unless another router has verified it", whole_millis(wait));
 }
 
 /// A node that lost its data grants nothing for that long. The event is that of the router
 /// that has quarantined it.
 pub(crate) fn kept_out(node: &str, wait: Duration) {
-    notice::print_wait(
-        wait,
-        &Plain(format_args!(
-            "node {node} lost its data: it grants nothing for up to {:?}, until all earlier locks have expired",
-            whole_millis(wait)
-        )),
-    );
+    notice!(wait: wait, "node {node} lost its data: it grants nothing for up to {:?}, until all earlier locks have expired", whole_millis(wait));
 }
 
 /// A failover has begun, and will end after `wait`. The event is `failover_started`.
 pub(crate) fn failover_awaited(node: &str, wait: Duration) {
-    notice::print_wait(
-        wait,
-        &Plain(format_args!(
-            "node {node} cannot grant locks: its keys fail over to other nodes in about {}s, and no action is needed",
-            wait.as_secs() + 1
-        )),
-    );
+    notice!(wait: wait, "node {node} cannot grant locks: its keys fail over to other nodes in about {}s, and no action is needed", wait.as_secs() + 1);
 }
 
 /// A view excludes nodes whose servers lost their data or were replaced.
@@ -243,9 +219,9 @@ pub(crate) fn excluded(view: ViewId) {
 /// The configured address of a node leads to a server that is not that node.
 pub(crate) fn outdated_address(node: &str, configured: &str, listed: &str) {
     emit!(WARN, NODE, event = "outdated_address", node = %Plain(node), configured = %Plain(configured), listed = %Plain(listed), "the server at the configured address is not this node: using the address in the view");
-    notice::print_without_subscriber(&Plain(format_args!(
+    notice!(
         "the server at {configured} is not node {node}: using {listed}, the address that the cluster has for the node"
-    )));
+    );
 }
 
 /// A member's address leads to another primary.
@@ -257,7 +233,7 @@ pub(crate) fn address_moved(node: &str) {
 pub(crate) fn address_returned(node: &str) {
     const TEXT: &str = "its address leads back to a former primary, which is now being stopped from granting locks; until those have expired, a key can have two holders: demote an old primary before its address returns";
     emit!(WARN, NODE, event = "address_returned", node = %Plain(node), "{TEXT}");
-    notice::print_without_subscriber(&Plain(format_args!("warning: node {node}: {TEXT}")));
+    notice!("warning: node {node}: {TEXT}");
 }
 
 /// Nodes are readmitted.
@@ -334,10 +310,7 @@ pub(crate) fn nodes_awaited(causes: &impl fmt::Display) {
 /// A connect in the background has failed, and will be repeated.
 pub(crate) fn connect_failed(error: &Error) {
     emit!(WARN, VIEW, event = "connect_failed", error = %Plain(error), "cannot connect to the cluster: retrying");
-    notice::print_without_subscriber(&format_args!(
-        "cannot connect, and will retry: {}",
-        Plain(error)
-    ));
+    notice!("cannot connect, and will retry: {error:#}");
 }
 
 /// A new cluster has its first view.
@@ -349,7 +322,7 @@ pub(crate) fn first_start(view: ViewId, adopted: usize, nodes: usize) {
 pub(crate) fn clocks_disagree(view: ViewId, offsets: &str) {
     const RISK: &str = "the bootstrap used the slowest clock, so fencing tokens may have decreased if the servers lost their latest state: correct the clocks, and see `ringlock raise-fences --help`";
     emit!(WARN, VIEW, event = "clocks_disagree", %view, offsets = %Plain(offsets), "the clocks disagree; {RISK}");
-    notice::print_without_subscriber(&Plain(format_args!("warning: {offsets}; {RISK}")));
+    notice!("warning: {offsets}; {RISK}");
 }
 
 /// A cluster that lost everything has no view yet.
@@ -367,7 +340,7 @@ pub(crate) fn majority_lost(view: ViewId, waits: bool) {
     };
     emit!(WARN, VIEW, event = "majority_lost", %view, "{LOST} {when}");
     if !waits {
-        notice::print_without_subscriber(&format_args!("{LOST} {when}"));
+        notice!("{LOST} {when}");
     }
 }
 
@@ -375,54 +348,50 @@ pub(crate) fn majority_lost(view: ViewId, waits: bool) {
 pub(crate) fn locked_out(view: ViewId, cause: &NodeCause) {
     emit!(ERROR, VIEW, event = "locked_out", %view, node = %Plain(&cause.node), error = %Plain(&cause.cause), "this router cannot log in to a new node, and has rolled back the change");
     let node = &cause.node;
-    notice::print_without_subscriber(&Plain(format_args!(
+    notice!(
         "adding node {node} was rolled back, because this process cannot log in to it: {cause}"
-    )));
+    );
 }
 
 /// The configuration differs from the served topology.
 pub(crate) fn mismatch(view: ViewId, differences: &str) {
     emit!(WARN, VIEW, event = "mismatch", %view, differences = %Plain(differences), "the cluster's topology differs from the configuration: using the cluster's");
-    notice::print_without_subscriber(&Plain(format_args!(
+    notice!(
         "the cluster's topology differs from the configuration and overrides it (except for a key prefix): {differences}"
-    )));
+    );
 }
 
 /// A setting in a URL has no effect, or should be removed.
 pub(crate) fn url_setting_problem(view: ViewId, problem: &str, remedy: &str) {
     emit!(WARN, VIEW, event = "url_setting_problem", %view, "{problem}: {remedy}");
-    notice::print_without_subscriber(&format_args!("warning: {problem}: {remedy}"));
+    notice!("warning: {problem}: {remedy}");
 }
 
 /// The key prefix is empty, but the layout does not exclude other lock clients.
 pub(crate) fn keys_not_shared(view: ViewId, problem: &str, remedy: &str) {
     emit!(WARN, VIEW, event = "keys_not_shared", %view, "{problem}: {remedy}");
-    notice::print_without_subscriber(&format_args!("warning: {problem}: {remedy}"));
+    notice!("warning: {problem}: {remedy}");
 }
 
 /// A bootstrap has used the configured topology instead of the stored one.
 pub(crate) fn stored_view_overridden(view: ViewId, differences: &str) {
     const TEXT: &str = "the cluster was bootstrapped with this configuration instead of its stored settings (restart the routers if every address has changed); if the configuration is outdated, update it and apply the lost changes again";
     emit!(WARN, VIEW, event = "stored_view_overridden", %view, differences = %Plain(differences), "{TEXT}");
-    notice::print_without_subscriber(&Plain(format_args!("warning: {TEXT}: {differences}")));
+    notice!("warning: {TEXT}: {differences}");
 }
 
 /// A process that may create a cluster names only some of the cluster's nodes.
 pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
     const RISK: &str = "if the listed servers restart empty, this process creates a second cluster on them and a key can have two holders: list all nodes, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
     emit!(WARN, VIEW, event = "partial_node_list", %view, unlisted = %Plain(unlisted), "some nodes of the cluster are not listed; {RISK}");
-    notice::print_without_subscriber(&Plain(format_args!(
-        "warning: the node list omits {unlisted}; {RISK}"
-    )));
+    notice!("warning: the node list omits {unlisted}; {RISK}");
 }
 
 /// A process that connects by URLs, and may create a cluster, would wait too briefly for that.
 pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
     const RISK: &str = "if the servers restart empty, this process does not wait long enough and a key can have two holders: configure the cluster's max_ttl, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
     emit!(WARN, VIEW, event = "short_max_ttl", %view, ?served, ?own, "the cluster has a longer max_ttl than this process; {RISK}");
-    notice::print_without_subscriber(&format_args!(
-        "warning: the cluster's max_ttl is {served:?} and this process's is {own:?}; {RISK}"
-    ));
+    notice!("warning: the cluster's max_ttl is {served:?} and this process's is {own:?}; {RISK}");
 }
 
 /// A process that may create a cluster is configured to continue after a data loss, and the
@@ -431,16 +400,14 @@ pub(crate) fn would_continue(view: ViewId) {
     const TEXT: &str = "the cluster has on_data_loss = \"wait\", and that applies; but if its servers lose their data, this process recreates it with \"continue\" at once, and a key can have two holders: remove the setting here, or run `ringlock plan on-data-loss continue`";
     const THROWAWAY: &str = "on a throwaway server, use another database instead, or flush this one if its data is disposable";
     emit!(WARN, VIEW, event = "would_continue", %view, "{TEXT}; {THROWAWAY}");
-    notice::print_without_subscriber(&format_args!("warning: {TEXT}; {THROWAWAY}"));
+    notice!("warning: {TEXT}; {THROWAWAY}");
 }
 
 /// A process that may create a cluster would create it with another key prefix.
 pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
     const RISK: &str = "if the servers restart empty, this process recreates the cluster with another prefix and a key can have two holders: give it and the cluster the same key_prefix, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
     emit!(WARN, VIEW, event = "adopted_key_prefix", %view, served = %Plain(served), "this process uses the cluster's key_prefix without having it configured; {RISK}");
-    notice::print_without_subscriber(&Plain(format_args!(
-        "warning: the cluster's key_prefix \"{served}\" is not configured here; {RISK}"
-    )));
+    notice!("warning: the cluster's key_prefix \"{served}\" is not configured here; {RISK}");
 }
 
 /// A sentinel does not list the servers of its service.
@@ -448,33 +415,29 @@ pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
 pub(crate) fn sentinel_refused(service: &str, reply: &str) {
     const RISK: &str = "an old primary that still runs is not stopped, so a key can have two holders: use a Sentinel URL whose sentinel_user and sentinel_password allow SENTINEL MASTER and SENTINEL REPLICAS";
     emit!(WARN, VIEW, event = "sentinel_refused", service = %Plain(service), reply = %Plain(reply), "a sentinel does not list the servers of its service; {RISK}");
-    notice::print_without_subscriber(&Plain(format_args!(
-        "warning: a sentinel does not list the servers of {service} ({reply}); {RISK}"
-    )));
+    notice!("warning: a sentinel does not list the servers of {service} ({reply}); {RISK}");
 }
 
 /// A server that a sentinel lists may be an old primary, and cannot be quarantined.
 pub(crate) fn old_primary_not_stopped(address: &str, error: &impl fmt::Display) {
     const ADVICE: &str = "the wait restarts until it is repaired, demoted or shut down; keep a process waiting until then, or a key can have two holders";
     emit!(WARN, VIEW, event = "old_primary_not_stopped", address = %Plain(address), error = %Plain(error), "a possible old primary cannot be stopped; {ADVICE}");
-    notice::print_without_subscriber(&Plain(format_args!(
-        "warning: {address} may be an old primary, and cannot be stopped ({error}); {ADVICE}"
-    )));
+    notice!("warning: {address} may be an old primary, and cannot be stopped ({error}); {ADVICE}");
 }
 
 /// A bootstrap has no file descriptors left to look for old primaries.
 pub(crate) fn failover_check_failed() {
     const MESSAGE: &str = "cannot look for an old primary: too many open files; the wait restarts until this process can open more connections";
     emit!(WARN, VIEW, event = "failover_check_failed", "{MESSAGE}");
-    notice::print_without_subscriber(&format_args!("warning: {MESSAGE}"));
+    notice!("warning: {MESSAGE}");
 }
 
 /// The cluster has another key prefix than the one that this router was given.
 pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
     emit!(ERROR, VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");
-    notice::print_without_subscriber(&Plain(format_args!(
+    notice!(
         "warning: the cluster's key_prefix is \"{served}\" and this process uses \"{own}\": processes with different prefixes do not exclude each other"
-    )));
+    );
 }
 
 /// A node belongs to another cluster.

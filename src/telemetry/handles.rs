@@ -50,8 +50,7 @@ static BACKLOG: PerProcess<Backlog> = PerProcess::new();
 static HAS_PENDING: AtomicBool = AtomicBool::new(false);
 
 macro_rules! handle {
-    ($(#[$doc:meta])* $handle:ident) => {
-        $(#[$doc])*
+    ($handle:ident) => {
         #[derive(Clone, Default)]
         pub(crate) struct $handle(Option<Arc<Series>>);
 
@@ -76,18 +75,9 @@ macro_rules! handle {
     };
 }
 
-handle!(
-    /// A counter.
-    CounterHandle
-);
-handle!(
-    /// A gauge.
-    GaugeHandle
-);
-handle!(
-    /// A histogram.
-    HistogramHandle
-);
+handle!(CounterHandle);
+handle!(GaugeHandle);
+handle!(HistogramHandle);
 
 impl CounterHandle {
     pub(crate) fn increment(&self) {

@@ -30,8 +30,9 @@ fn each<T: fmt::Debug, const N: usize>(
 /// The router metrics that have no counterpart in `Stats`.
 #[derive(Debug)]
 pub(crate) struct RouterMeter {
-    acquires: [CounterHandle; 6],
-    wait: HistogramHandle,
+    /// One for each [`Outcome`].
+    pub(super) acquires: [CounterHandle; 6],
+    pub(super) wait: HistogramHandle,
     pub(crate) hold: HistogramHandle,
     epoch: GaugeHandle,
     joint: GaugeHandle,
@@ -55,16 +56,6 @@ impl RouterMeter {
     pub(crate) fn moved(&self, view: ViewId, is_joint: bool) {
         self.epoch.set(view.epoch);
         self.joint.set(u32::from(is_joint));
-    }
-
-    /// Records the outcome of an acquire call.
-    pub(crate) fn ended(&self, outcome: Outcome) {
-        self.acquires[outcome as usize].increment();
-    }
-
-    /// Records how long a successful call waited.
-    pub(crate) fn waited(&self, span: Duration) {
-        self.wait.record_duration(span);
     }
 }
 

@@ -179,7 +179,7 @@ impl CallMetrics {
     pub(crate) fn granted(&mut self, waited: impl FnOnce() -> Duration) {
         if let Some((counters, outcome)) = &mut self.call {
             *outcome = Outcome::Granted;
-            counters.meter.waited(waited());
+            counters.meter.wait.record_duration(waited());
         }
     }
 
@@ -196,7 +196,7 @@ impl CallMetrics {
 impl Drop for CallMetrics {
     fn drop(&mut self) {
         if let Some((counters, outcome)) = &self.call {
-            counters.meter.ended(*outcome);
+            counters.meter.acquires[*outcome as usize].increment();
         }
     }
 }
@@ -256,24 +256,14 @@ impl LiveCount {
     }
 
     /// Increments the gauge until the returned guard is dropped.
-    pub(crate) fn enter(&self) -> LiveGuard<'_> {
+    pub(crate) fn enter(&self) -> impl Drop {
         self.increment();
-        LiveGuard(self)
+        scopeguard::guard(self, Self::decrement)
     }
 
     pub(crate) fn level(&self) -> u64 {
         // Read the decrements first, so that none is seen without its earlier increment.
         let decrements = self.decrements.sum();
         self.increments.sum().saturating_sub(decrements)
-    }
-}
-
-/// Decrements a [`LiveCount`] on drop.
-#[derive(Debug)]
-pub(crate) struct LiveGuard<'a>(&'a LiveCount);
-
-impl Drop for LiveGuard<'_> {
-    fn drop(&mut self) {
-        self.0.decrement();
     }
 }

@@ -175,7 +175,8 @@ impl Listener {
         events::first_start_waits(wait, &text);
         match &self.callback {
             Some(hear) => hear(&progress),
-            None => notice::print_wait(wait, &text),
+            None if wait >= notice::MIN_WAIT => notice::print_without_subscriber(&text),
+            None => {}
         }
     }
 
