@@ -13,6 +13,12 @@
     reason = "a test panics where it fails, and tells which scenes it played"
 )]
 
+macro_rules! scenes {
+    ($($scene:ident,)*) => { &[$((stringify!($scene), $scene),)*] };
+}
+
+#[path = "fork/log.rs"]
+mod log;
 #[path = "fork/threads.rs"]
 mod threads;
 
@@ -74,7 +80,7 @@ struct Stage {
 }
 
 fn main() {
-    let scenes = [&SCENES, threads::SCENES].concat();
+    let scenes = [&SCENES, threads::SCENES, log::SCENES].concat();
     if let Ok(name) = std::env::var("RINGLOCK_FORK_SCENE") {
         let stage = Stage {
             url: std::env::var("RINGLOCK_FORK_URL").unwrap(),

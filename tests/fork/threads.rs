@@ -19,10 +19,6 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use crate::{Scene, Stage, assert_done, connect, fork, runtime};
 
-macro_rules! scenes {
-    ($($scene:ident,)*) => { &[$((stringify!($scene), $scene),)*] };
-}
-
 pub(crate) const SCENES: &[(&str, Scene)] = scenes![
     a_slow_subscriber_delays_no_renewal,
     a_slow_logger_delays_no_renewal,
@@ -41,7 +37,7 @@ const LOSSES: usize = 200;
 
 const LINE_TIME: Duration = Duration::from_millis(50);
 
-fn builder(stage: &Stage) -> RouterBuilder {
+pub(crate) fn builder(stage: &Stage) -> RouterBuilder {
     Router::builder().node("a", &stage.url).init(Init::Now)
 }
 
@@ -60,7 +56,7 @@ fn block_through_renewals(guard: &Guard) {
 }
 
 /// Returns leases whose loss ringlock's thread will soon report.
-async fn doomed(stage: &Stage, router: &Router, count: usize) -> Vec<Guard> {
+pub(crate) async fn doomed(stage: &Stage, router: &Router, count: usize) -> Vec<Guard> {
     let keys: Vec<_> = (0..count).map(|it| format!("doomed/{it}")).collect();
     let call = router.acquire_many(&keys).keep_alive_every(RENEWED_TTL);
     let guards = call.await.into_iter().map(|it| it.1.unwrap()).collect();

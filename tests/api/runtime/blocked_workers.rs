@@ -185,6 +185,23 @@ fn calls_in_block_on_need_no_worker() {
     runtime.block_on(worker).unwrap().unwrap();
 }
 
+#[test]
+fn local_tasks_need_no_worker() {
+    let (cluster, [_, runtime]) = (Cluster::start(Arm::Redis, 1), smallest_runtimes());
+    let router = runtime.block_on(cluster.router(1));
+    let (resume, resumed) = mpsc::channel();
+    let worker = runtime.spawn(async move { resumed.recv_timeout(4 * TEST_TIMEOUT) });
+    let tasks = tokio::task::LocalSet::new();
+    for key in 0..24_u64 {
+        let router = router.clone();
+        tasks.spawn_local(async move { router.with(key, async |_| ()).await.unwrap() });
+    }
+    runtime.block_on(tasks);
+    assert_eq!(router.stats().released, 24);
+    resume.send(()).expect("the worker is still blocked");
+    runtime.block_on(worker).unwrap().unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_blocked_worker_delays_neither_a_deadline_nor_the_news_of_a_loss() {
     let cluster = Cluster::start(Arm::Redis, 1);

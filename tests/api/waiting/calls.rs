@@ -169,7 +169,24 @@ async fn a_lapsed_holder_blocks_no_waiter() {
     }
 }
 
-/// As above, but the waiters queued before there was a lease that could lapse.
+/// The grant of a lease this long wakes no waiter, so the waiter's own timer must find it.
+#[tokio::test]
+async fn a_waiter_finds_the_end_of_a_long_lease_that_began_after_it_queued() {
+    let ttl = ms(1_500);
+    let router = Cluster::start(Arm::Memory, 1).router(1).await;
+    let first = router.acquire(KEY).await.unwrap();
+    let second = tokio::spawn(router.acquire(KEY).ttl(ttl).into_future());
+    let_others_run().await;
+    let third = tokio::spawn(router.acquire(KEY).into_future());
+    let_others_run().await;
+    drop(first);
+    std::mem::forget(second.await.unwrap().unwrap());
+    let started = Instant::now();
+    let _guard = third.await.unwrap().unwrap();
+    assert!(started.elapsed() < ttl + MARGIN);
+}
+
+/// The waiters queued before there was a lease that could lapse.
 #[tokio::test]
 async fn a_waiter_behind_a_contender_learns_of_its_lease() {
     for arm in ARMS {

@@ -1,0 +1,111 @@
+//! A slow or stuck log costs little. These scenes set the subscriber of their whole process.
+
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::mpsc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use ringlock::blocking;
+use ringlock_test_support::log::log_to;
+use ringlock_test_support::{TEST_TIMEOUT, ms, wait_until};
+use tracing::Level;
+use tracing::dispatcher::set_global_default;
+
+use crate::threads::{builder, doomed};
+use crate::{Scene, Stage, connect, runtime};
+
+pub(crate) const SCENES: &[(&str, Scene)] = scenes![
+    the_warning_of_a_loss_is_written_before_the_holder_learns_of_it,
+    a_call_does_not_wait_for_the_events_of_others,
+    no_exit_waits_for_a_log_that_is_known_to_be_stuck,
+    a_stuck_log_keeps_few_events_and_reports_the_gap,
+];
+
+static BEGUN: AtomicUsize = AtomicUsize::new(0);
+
+/// Installs a log that writes nothing until the returned sender is dropped.
+fn stuck_log(level: Level) -> (mpsc::Sender<()>, mpsc::Receiver<String>) {
+    let ((resume, resumed), (sender, lines)) = (mpsc::channel(), mpsc::channel());
+    let resumed = Mutex::new(resumed);
+    let log = log_to(level, move |line| {
+        BEGUN.fetch_add(1, SeqCst);
+        let _ = (resumed.lock().recv(), sender.send(line));
+    });
+    set_global_default(log).unwrap();
+    (resume, lines)
+}
+
+/// A leader may exit as soon as `lost` returns.
+fn the_warning_of_a_loss_is_written_before_the_holder_learns_of_it(stage: &Stage) {
+    const LOSSES: usize = 5;
+    let (sender, lines) = mpsc::channel();
+    let log = log_to(Level::WARN, move |line| {
+        std::thread::sleep(ms(2));
+        sender.send(line).unwrap();
+    });
+    set_global_default(log).unwrap();
+    let logged = runtime().block_on(async {
+        let (router, mut logged) = (connect(stage).await, 0);
+        for _ in 0..LOSSES {
+            let guards = doomed(stage, &router, 1).await;
+            lines.try_iter().for_each(drop);
+            guards[0].lost().await;
+            logged += lines.try_iter().filter(|it| it == "lost doomed/0").count();
+        }
+        logged
+    });
+    // The wait is short, so a busy machine can delay a warning beyond it. Without the wait, none is in time.
+    assert!(logged > LOSSES / 2, "{logged} of {LOSSES}");
+}
+
+fn a_call_does_not_wait_for_the_events_of_others(stage: &Stage) {
+    const WARNINGS: usize = 200;
+    let log = log_to(Level::WARN, |_| {
+        BEGUN.fetch_add(1, SeqCst);
+        std::thread::sleep(ms(150));
+    });
+    set_global_default(log).unwrap();
+    runtime().block_on(async {
+        let router = connect(stage).await;
+        let _doomed = doomed(stage, &router, WARNINGS).await;
+        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        // If each call waited for one warning, these would outlast them all.
+        for _ in 0..WARNINGS {
+            router.with("free", async |_| ()).await.unwrap();
+        }
+        assert!(BEGUN.load(SeqCst) < WARNINGS / 4);
+        // An orderly exit would wait for the log.
+        std::process::exit(0);
+    })
+}
+
+/// A tool's `main` has locked the standard output, to which the subscriber writes.
+fn no_exit_waits_for_a_log_that_is_known_to_be_stuck(stage: &Stage) {
+    let _log = stuck_log(Level::INFO);
+    let router = blocking::Router::build(builder(stage)).unwrap();
+    let runtime = runtime();
+    let _other = runtime.block_on(connect(stage));
+    let started = Instant::now();
+    drop((router, runtime));
+    // A wait for the log would take 2 s.
+    assert!(started.elapsed() < ms(2_000));
+}
+
+fn a_stuck_log_keeps_few_events_and_reports_the_gap(stage: &Stage) {
+    const LOCKS: usize = 10_000;
+    let (resume, lines) = stuck_log(Level::DEBUG);
+    let router = blocking::Router::build(builder(stage)).unwrap();
+    for _ in 0..LOCKS {
+        router.acquire("job").with(|_| ()).unwrap();
+    }
+    // The queue is full of debug events, and still has room for a warning.
+    let brief = router.acquire("brief").keep_alive().max_hold(ms(1_000));
+    let _guard = brief.lock().unwrap();
+    wait_until(TEST_TIMEOUT, "it is lost", || router.stats().lost > 0);
+    drop(resume);
+    let written = std::iter::repeat_with(|| lines.recv_timeout(TEST_TIMEOUT).unwrap());
+    let earlier: Vec<_> = written.take_while(|it| it != "lost brief").collect();
+    let count = |line| earlier.iter().filter(|it| *it == line).count();
+    assert!((500..LOCKS / 2).contains(&count("granted job")));
+    assert_eq!(count("dropped"), 1);
+}
