@@ -8,7 +8,7 @@ pub(crate) mod fork;
 pub(crate) mod helper;
 pub(crate) mod identity_hasher;
 pub(crate) mod lifecycle;
-pub(crate) mod log;
+pub(crate) mod log_queue;
 pub(crate) mod random;
 pub(crate) mod shrink;
 mod signals;

@@ -13,7 +13,7 @@ use crate::lease::resume::{Resume, return_to_caller};
 use crate::router::connector::Connector;
 use crate::router::{Router, RouterBuilder};
 use crate::runtime::executor::Executor;
-use crate::runtime::{helper, log};
+use crate::runtime::{helper, log_queue};
 
 /// An async router and the executor of its calls.
 pub(super) struct BackgroundRuntime {
@@ -83,7 +83,7 @@ fn run_boxed(executor: &Executor, mut work: BoxFuture<'static, ()>) -> Result<()
     executor.spawn(async move {
         let mut last_event = 0;
         poll_fn(|context| {
-            let (polled, event) = log::track(|| work.as_mut().poll(context));
+            let (polled, event) = log_queue::track(|| work.as_mut().poll(context));
             last_event = last_event.max(event);
             polled
         })
@@ -93,7 +93,7 @@ fn run_boxed(executor: &Executor, mut work: BoxFuture<'static, ()>) -> Result<()
         drop(work);
         let _ = sender.send(last_event);
     });
-    let ended = receiver.recv().map(log::add_own);
+    let ended = receiver.recv().map(log_queue::add_own);
     return_to_caller();
     ended.map_err(|_| Error::Closed)
 }

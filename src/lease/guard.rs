@@ -446,8 +446,8 @@ impl Guard {
     /// Like `release`, but also returns the reason if the lease had already ended.
     pub(crate) async fn release_with_loss(self) -> Result<(Released, Option<Loss>), Error> {
         self.lifecycle().check_origin()?;
-        let mut end = pin!(self.end());
-        Ok(poll_fn(|context| resume(end.as_mut().poll(context))).await)
+        let (mut end, mut is_waiting) = (pin!(self.end()), false);
+        Ok(poll_fn(|context| resume(&mut is_waiting, true, || end.as_mut().poll(context))).await)
     }
 
     /// Ends the lease for this holder. Returns the reason if it had already ended, and whether this

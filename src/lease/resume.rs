@@ -1,9 +1,10 @@
 //! How every public future resumes its caller.
 //!
 //! A tokio worker keeps the task that it has woken last in its *LIFO slot*, from which no other worker
-//! can steal. If the caller blocked now, that task would stall. So a call that may have left a task there
-//! spawns an empty one, which pushes it out to a queue that others can reach. Yielding would do too, but
-//! a ready result, such as the loss of a lease, must not be held back.
+//! can steal. The slot may be full when a caller resumes: the call has woken another caller, or it was
+//! itself woken from another thread and has overtaken the slot. If the caller blocked now, that task
+//! would stall. So the call spawns an empty task, which pushes it out to a queue that others can reach.
+//! Yielding would do too, but a ready result, such as the loss of a lease, must not be held back.
 //!
 //! A caller that is not one of several workers is typically `main` or a test. It may exit, or check
 //! its telemetry, right after the call. So it first waits for the call's events, and reports the metrics.
@@ -15,7 +16,7 @@ use std::task::{Context, Poll};
 use tokio::runtime::Handle;
 
 use crate::runtime::fork::ProcessOrigin;
-use crate::runtime::{helper, log, wake};
+use crate::runtime::{helper, log_queue, wake};
 use crate::telemetry::handles;
 
 /// Prepares the current thread for the application's code, which may block it.
@@ -28,7 +29,7 @@ fn prepare_thread(may_wait: bool) {
     if helper::must_not_block() {
         return;
     }
-    let (has_woken, event) = (wake::take_wake(), log::take_own());
+    let (has_woken, event) = (wake::take_wake(), log_queue::take_own());
     if !(has_woken || event > 0 || handles::has_pending()) {
         return;
     }
@@ -36,18 +37,28 @@ fn prepare_thread(may_wait: bool) {
     match runtime.filter(|it| it.metrics().num_workers() > 1) {
         Some(runtime) if has_woken => drop(runtime.spawn(async {})),
         None if may_wait => {
-            log::wait_in_call(event, log::CALL_TIMEOUT);
+            log_queue::wait_in_call(event, log_queue::CALL_TIMEOUT);
             handles::report_pending();
         }
         _ => {}
     }
 }
 
-/// Passes on the result of polling a call. A call that waits leaves its worker to the tasks it has woken.
+/// Polls a call, and resumes its caller if it is ready.
 #[inline]
-pub(crate) fn resume<T>(polled: Poll<T>) -> Poll<T> {
+pub(crate) fn resume<T>(
+    is_waiting: &mut bool,
+    may_wait: bool,
+    poll: impl FnOnce() -> Poll<T>,
+) -> Poll<T> {
+    if *is_waiting {
+        wake::record_wake();
+    }
+    let polled = poll();
+    *is_waiting = polled.is_pending();
     match polled {
-        Poll::Ready(_) => return_to_caller(),
+        Poll::Ready(_) => prepare_thread(may_wait),
+        // A call that waits leaves its worker to the tasks that it has woken.
         Poll::Pending => _ = wake::take_wake(),
     }
     polled
@@ -64,15 +75,16 @@ impl Resume {
 
     /// For a call that the router's tasks carry out and report, such as a connect.
     pub(crate) fn after_events() -> Self {
-        Self(Some(log::newest()))
+        Self(Some(log_queue::newest()))
     }
 }
 
 impl Drop for Resume {
     fn drop(&mut self) {
-        if self.0.is_some_and(|since| log::newest() > since) {
-            log::add_own(log::newest());
+        if self.0.is_some_and(|since| log_queue::newest() > since) {
+            log_queue::add_own(log_queue::newest());
         }
+        wake::record_wake();
         return_to_caller();
     }
 }
@@ -115,13 +127,9 @@ impl<F: Future + Unpin> Future for SameProcess<F> {
         if self.origin.is_forked_child() {
             return Poll::Ready((self.elsewhere)());
         }
-        let polled = (self.work.as_mut()).map_or(Poll::Pending, |it| Pin::new(it).poll(context));
-        self.is_waiting = polled.is_pending();
-        if self.is_waiting {
-            return resume(polled);
-        }
-        prepare_thread(self.may_wait);
-        polled
+        let this = &mut *self;
+        let poll = || (this.work.as_mut()).map_or(Poll::Pending, |it| Pin::new(it).poll(context));
+        resume(&mut this.is_waiting, this.may_wait, poll)
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 
 use crate::runtime::fork::ProcessOrigin;
-use crate::runtime::log;
+use crate::runtime::log_queue;
 
 /// How long a shutdown waits for the servers, and how long again for the guards that it drops afterward.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -162,7 +162,7 @@ impl ExitWork {
     /// Waits until the router's events are in the log.
     pub(crate) fn flush_log(&self) {
         let deadline = Instant::now() + LOG_TIMEOUT;
-        log::wait_for(self.last_event.load(SeqCst), LOG_TIMEOUT, deadline);
+        log_queue::wait_for(self.last_event.load(SeqCst), LOG_TIMEOUT, deadline);
     }
 }
 
@@ -226,7 +226,7 @@ impl Shutdown {
             wait_while(|| work.upgrade().is_some_and(is_due));
         }
         self.time_left = deadline.saturating_duration_since(Instant::now());
-        log::wait_for(work.last_event.load(SeqCst), LOG_TIMEOUT, self.log_deadline);
+        log_queue::wait_for(work.last_event.load(SeqCst), LOG_TIMEOUT, self.log_deadline);
     }
 }
 

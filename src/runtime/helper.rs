@@ -6,13 +6,14 @@
 use std::cell::Cell;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak, mpsc};
 
 use parking_lot::Mutex;
 
 use crate::runtime::application::ApplicationContext;
 use crate::runtime::fork::PerProcess;
-use crate::runtime::signals;
+use crate::runtime::{log_queue, signals};
 
 /// Writes the log, and takes the jobs for which the system refuses another thread. So it starts with
 /// the first of ringlock's threads, and ends with the last.
@@ -34,6 +35,23 @@ pub(crate) fn must_not_block() -> bool {
 pub(crate) fn without_blocking<T>(work: impl FnOnce() -> T) -> T {
     let _restore = scopeguard::guard(MUST_NOT_BLOCK.replace(true), |it| MUST_NOT_BLOCK.set(it));
     work()
+}
+
+/// Queues an event with `text` bytes for the log's helper. Returns false if the queue has reached `limit`.
+/// Writes here if there is no helper, as with `on_current_runtime`.
+pub(crate) fn post_event(limit: usize, text: usize, write: impl FnOnce() + Send + 'static) -> bool {
+    let Some(helper) = SHARED.running() else {
+        write();
+        return true;
+    };
+    log_queue::push(limit, text, |position, written| {
+        let application = ApplicationContext::current();
+        (application.exit_work.last_event).store(position, Ordering::Relaxed);
+        helper.post(move || {
+            let _written = written;
+            application.with_signals(write);
+        });
+    })
 }
 
 /// Starts a thread that takes none of the application's signals.

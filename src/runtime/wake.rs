@@ -45,14 +45,14 @@ pub(crate) trait Batching: Send + Sync + 'static {
 thread_local! {
     /// Inside [`Relay::batch`], its runtime. Also the callers there that have been answered.
     static BATCH: RefCell<(Option<Id>, Vec<Waker>)> = const { RefCell::new((None, Vec::new())) };
-    static HAS_WOKEN: Cell<bool> = const { Cell::new(false) };
+    static MAY_STALL: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The caller that awaits a reply, if any.
 #[derive(Debug, Default)]
 pub(crate) struct Caller {
     waker: Option<Waker>,
-    /// The runtime of its task. Stays set after a wake from outside of that runtime.
+    /// The runtime of its task. Cleared by a wake from outside of that runtime.
     runtime: Option<Id>,
 }
 
@@ -68,21 +68,20 @@ impl Caller {
     /// Adds the caller to the current batch, or else returns its waker.
     #[must_use = "wake it outside of all mutexes"]
     pub(crate) fn answer(&mut self) -> Option<Waker> {
+        let mut waker = Some(self.waker.take()?);
         let _ = BATCH.try_with(|batch| {
             let (runtime, wakers) = &mut *batch.borrow_mut();
-            if self.runtime.take_if(|it| Some(*it) == *runtime).is_some() {
-                wakers.extend(self.waker.take());
-            }
+            wakers.extend(waker.take_if(|_| runtime.is_some() && *runtime == self.runtime));
         });
         // With `on_current_runtime`, the wake comes from inside.
-        self.runtime.take_if(|_| !helper::must_not_block());
-        self.waker.take()
+        (self.runtime).take_if(|_| waker.is_some() && helper::must_not_block());
+        waker
     }
 
-    /// Called when the caller takes its reply. From the shared queue, it may have overtaken a woken task.
+    /// Called when the caller takes its reply. After a wake from inside its runtime, it has overtaken no task.
     pub(crate) fn resume(&self) {
         if self.waker.is_none() && self.runtime.is_some() {
-            record_wake();
+            MAY_STALL.set(false);
         }
     }
 }
@@ -90,13 +89,13 @@ impl Caller {
 /// Records that another task may now wait for this thread; see `lease/resume.rs`.
 #[inline]
 pub(crate) fn record_wake() {
-    HAS_WOKEN.set(true);
+    MAY_STALL.set(true);
 }
 
-/// Returns true if [`record_wake`] has been called on this thread since the last call.
+/// Returns true, once, if another task may be waiting for this thread.
 #[inline]
 pub(crate) fn take_wake() -> bool {
-    HAS_WOKEN.take()
+    MAY_STALL.take()
 }
 
 /// Wakes the callers of one connection.

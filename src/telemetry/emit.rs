@@ -9,7 +9,7 @@ use tracing::{Dispatch, Level, Metadata, dispatcher};
 use tracing_core::callsite::{Callsite, DefaultCallsite};
 
 use crate::runtime::application::ApplicationThread;
-use crate::runtime::{helper, log as queue};
+use crate::runtime::{helper, log_queue};
 use crate::telemetry::span;
 
 /// Like `tracing::event!`, with the level and the target first.
@@ -25,8 +25,9 @@ macro_rules! emit {
     (@copy $site:ident $bytes:tt [$($copied:tt)+] $message:literal) => {{
         let message = std::fmt::format(format_args!($message));
         let bytes = $bytes + message.len();
-        if !$site.post(bytes, Box::new(move || tracing::event!($($copied)+ "{}", message))) {
-            $crate::runtime::log::count_dropped(events_dropped);
+        let is_posted = $site.post(bytes, Box::new(move || tracing::event!($($copied)+ "{}", message)));
+        if !is_posted && log_queue::count_dropped() {
+            helper::post_event(usize::MAX, 0, events_dropped);
         }
     }};
     (@copy $site:ident $bytes:tt $copied:tt %$name:ident, $($rest:tt)+) => { emit!(@copy $site $bytes $copied $name = %$name, $($rest)+) };
@@ -107,7 +108,13 @@ impl Site {
             thread.post(Box::new(job));
             return true;
         }
-        queue::post(Some(*self.callsite.metadata().level()), text, job)
+        let limit = match *self.callsite.metadata().level() {
+            Level::ERROR => log_queue::ERROR_LIMIT,
+            Level::WARN => log_queue::WARN_LIMIT,
+            Level::INFO => log_queue::INFO_LIMIT,
+            _ => log_queue::DEBUG_LIMIT,
+        };
+        helper::post_event(limit, text, job)
     }
 }
 

@@ -16,7 +16,7 @@ use crate::proto::membership::view::View;
 #[cfg(feature = "redis")]
 use crate::proto::node::message::NodeError;
 use crate::proto::node::message::ViewId;
-use crate::runtime::helper;
+use crate::runtime::{helper, log_queue};
 use crate::telemetry::emit::{emit, site};
 use crate::telemetry::metrics::Outcome;
 use crate::telemetry::notice::notice;
@@ -29,7 +29,8 @@ const NODE: &str = "ringlock::node";
 const VIEW: &str = "ringlock::view";
 
 /// The log has not kept up with ringlock's threads.
-fn events_dropped(count: u64) {
+fn events_dropped() {
+    let count = log_queue::take_dropped();
     emit!(
         WARN,
         LOG,
@@ -468,7 +469,7 @@ pub(crate) fn acquire(keys: usize, single: Option<(&Key, &dyn Fn() -> usize)>) -
         1 => "sharded",
         _ => "quorum",
     });
-    CallSpan::new(single.map_or(0, |it| it.0.as_bytes().len()), move || {
+    CallSpan::new(move || {
         site.register();
         tracing::debug_span!(
             target: ACQUIRE,

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use crate::runtime::{helper, log};
+use crate::runtime::{helper, log_queue};
 use crate::telemetry::emit::has_no_subscriber;
 
 /// The shortest wait that gets a notice.
@@ -35,7 +35,7 @@ pub(crate) fn print_without_subscriber(notice: &impl fmt::Display) {
         #[expect(clippy::disallowed_methods, reason = "on a caller or a helper")]
         let write = move || drop(io::stderr().write_all(line.as_bytes()));
         if helper::must_not_block() {
-            log::post(Some(tracing::Level::WARN), bytes, write);
+            helper::post_event(log_queue::WARN_LIMIT, bytes, write);
         } else {
             write();
         }

@@ -7,9 +7,9 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
-use tracing::{Level, Span};
+use tracing::Span;
 
-use crate::runtime::{helper, log};
+use crate::runtime::{helper, log_queue};
 
 tokio::task_local! {
     static CURRENT: CallSpan;
@@ -25,35 +25,26 @@ pub(super) fn current() -> CallSpan {
 }
 
 impl CallSpan {
-    /// Returns `None` if the log's queue has no room for a span with `text` bytes.
-    pub(super) fn new(text: usize, create: impl FnOnce() -> Span + Send + 'static) -> Option<Self> {
-        let span = Self(Some(Arc::default()));
-        let create = |span: &OnceLock<Span>| _ = span.set(create());
-        (span.clone().update(Some(Level::DEBUG), text, create)).then_some(span)
+    /// Returns `None` if the log's queue is full. A span's updates are never dropped, because the helper
+    /// must close it.
+    pub(super) fn new(create: impl FnOnce() -> Span + Send + 'static) -> Option<Self> {
+        let span = log_queue::has_room_for_span().then(|| Self(Some(Arc::default())))?;
+        span.clone().update(|span| _ = span.set(create()));
+        Some(span)
     }
 
     /// Consumes this handle, because dropping the last one closes the span.
-    fn update(
-        self,
-        level: Option<Level>,
-        text: usize,
-        update: impl FnOnce(&OnceLock<Span>) + Send + 'static,
-    ) -> bool {
-        match self.0 {
-            Some(span) if helper::must_not_block() => {
-                return log::post(level, text, move || update(&span));
-            }
-            Some(span) => update(&span),
-            None => {}
+    fn update(self, update: impl FnOnce(&OnceLock<Span>) + Send + 'static) {
+        let Some(span) = self.0 else { return };
+        if helper::must_not_block() {
+            helper::post_event(usize::MAX, 0, move || update(&span));
+        } else {
+            update(&span);
         }
-        true
     }
 
-    /// Always finds room, because the span must be closed by the helper.
     pub(super) fn record(self, field: &'static str, value: impl tracing::Value + Send + 'static) {
-        self.update(None, 0, move |span| {
-            _ = span.get().map(|it| it.record(field, value))
-        });
+        self.update(move |span| _ = span.get().map(|it| it.record(field, value)));
     }
 
     pub(super) fn in_scope<T>(&self, work: impl FnOnce() -> T) -> T {

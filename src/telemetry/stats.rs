@@ -68,10 +68,8 @@ pub(crate) struct Counters {
     pub(crate) extended: Counter,
     pub(crate) extend_unchanged: Counter,
     pub(crate) extend_lost: Counter,
-    expired: Counter,
-    taken_over: Counter,
-    vanished: Counter,
-    max_hold: Counter,
+    /// One for each reason.
+    lost: [Counter; 4],
     pub(crate) released_in_time: Counter,
     pub(crate) released_too_late: Counter,
     /// Releases that were on time but found their entries missing from the nodes.
@@ -103,10 +101,7 @@ impl Default for Counters {
             extended: extends("extended"),
             extend_unchanged: extends("unchanged"),
             extend_lost: extends("lost"),
-            expired: losses("expired"),
-            taken_over: losses("taken_over"),
-            vanished: losses("gone"),
-            max_hold: losses("max_hold"),
+            lost: ["expired", "taken_over", "gone", "max_hold"].map(losses),
             released_in_time: releases("in_time"),
             released_too_late: releases("too_late"),
             gone: Counter::new(&metric_names::GONE, &[]),
@@ -122,12 +117,9 @@ impl Default for Counters {
 impl Counters {
     /// Counts a lease that was lost while held.
     pub(crate) fn lost(&self, loss: Loss) {
-        match loss {
-            Loss::Expired => self.expired.increment(),
-            Loss::TakenOver => self.taken_over.increment(),
-            Loss::Gone => self.vanished.increment(),
-            Loss::MaxHold => self.max_hold.increment(),
-            _ => {}
+        let reasons = [Loss::Expired, Loss::TakenOver, Loss::Gone, Loss::MaxHold];
+        if let Some(index) = reasons.iter().position(|it| *it == loss) {
+            self.lost[index].increment();
         }
     }
 
@@ -142,15 +134,7 @@ impl Counters {
             recalled: self.recalled.sum(),
             extended: self.extended.sum(),
             extend_failures: self.extend_unchanged.sum() + self.extend_lost.sum(),
-            lost: [
-                &self.expired,
-                &self.taken_over,
-                &self.vanished,
-                &self.max_hold,
-            ]
-            .map(Counter::sum)
-            .iter()
-            .sum(),
+            lost: self.lost.iter().map(Counter::sum).sum(),
             released: self.released_in_time.sum() + self.released_too_late.sum(),
             release_failures: self.release_failures.sum(),
             held: self.held.level(),

@@ -91,10 +91,10 @@ fn no_exit_waits_for_a_log_that_is_known_to_be_stuck(stage: &Stage) {
     assert!(started.elapsed() < ms(2_000));
 }
 
-fn a_stuck_log_keeps_few_events_and_reports_the_gap(stage: &Stage) {
+fn a_stuck_log_keeps_few_events_and_reports_the_gap(_: &Stage) {
     const LOCKS: usize = 10_000;
     let (resume, lines) = stuck_log(Level::DEBUG);
-    let router = blocking::Router::build(builder(stage)).unwrap();
+    let router = blocking::Router::in_memory(1).unwrap();
     for _ in 0..LOCKS {
         router.acquire("job").with(|_| ()).unwrap();
     }

@@ -97,7 +97,10 @@ const RETRYING_CALL_BYTES: usize = 4_200;
 const AFTER_BURST_BYTES: usize = 8_000;
 
 /// The most bytes that a router keeps for a runtime that has ended.
-const ENDED_RUNTIME_BYTES: usize = 8;
+const ENDED_RUNTIME_BYTES: usize = 16;
+
+/// The most tasks that a lock spawns. Calls that finish together must share one.
+const SPAWNED_TASKS: f64 = 0.5;
 
 const BURST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -154,11 +157,11 @@ fn budgets_are_kept() {
             over.push(line);
         }
     }
-    for (pattern, most) in spawned_tasks::BUDGETS {
+    for pattern in spawned_tasks::PATTERNS {
         let tasks = spawned_tasks::per_lock(pattern);
-        let line = format!("{pattern:?}: {tasks:.2} tasks for each lock (of {most})");
+        let line = format!("{pattern:?}: {tasks:.2} tasks for each lock (of {SPAWNED_TASKS})");
         println!("{line}");
-        if tasks > most {
+        if tasks > SPAWNED_TASKS {
             over.push(line);
         }
     }

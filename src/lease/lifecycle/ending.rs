@@ -36,7 +36,7 @@ use crate::lease::scheduler::Due;
 use crate::lease::state::{Lease, Signal};
 use crate::proto::lease_record::state::{Cleanup, Ending, LeaseState};
 use crate::proto::time::Instant;
-use crate::runtime::{helper, log};
+use crate::runtime::{helper, log_queue};
 use crate::telemetry::events;
 
 /// The maximum number of expiry timers per router for leases without keep-alive (B12).
@@ -108,7 +108,7 @@ impl Lease {
 
     /// Emits an event that the holder's next call on this lease waits for.
     pub(super) fn report(&self, emit: impl FnOnce()) {
-        if let ((), position @ 1..) = log::track(emit) {
+        if let ((), position @ 1..) = log_queue::track(emit) {
             self.signal().last_event.store(position, Ordering::Release);
         }
     }
@@ -116,7 +116,7 @@ impl Lease {
     /// Makes the current call wait for the events that were [reported](Self::report) for this lease.
     pub(crate) fn own_events(&self) {
         if let Some(signal) = &self.state.lock().signal {
-            log::add_own(signal.last_event.load(Ordering::Acquire));
+            log_queue::add_own(signal.last_event.load(Ordering::Acquire));
         }
     }
 
@@ -246,7 +246,7 @@ impl Signal {
             std::thread::yield_now();
         }
         let position = self.last_event.load(Ordering::Acquire);
-        log::wait_in_call(position, WARNING_TIMEOUT.saturating_sub(began.elapsed()));
+        log_queue::wait_in_call(position, WARNING_TIMEOUT.saturating_sub(began.elapsed()));
     }
 }
 

@@ -244,8 +244,8 @@ async fn holders_that_block_do_not_hold_up_those_who_may_join_them() {
 
 /// Awaits `call`, and then blocks until the task that was last in this worker's LIFO slot has run.
 ///
-/// Only a task that another thread wakes can find that slot full. `FuturesUnordered` makes sure of that,
-/// because ringlock relays only the wakers of plain tasks.
+/// Only a task that another thread wakes can find that slot full. That is how a lone call is woken,
+/// because ringlock relays only batches of replies.
 async fn block_after<T>(call: impl Future<Output = T>) -> T {
     let (mut call, mut polls) = (FuturesUnordered::from_iter([call]), 0);
     let (output, bystander) = std::future::poll_fn(|context| {

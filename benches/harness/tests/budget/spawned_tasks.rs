@@ -19,12 +19,11 @@ pub(crate) enum Pattern {
     Contended,
 }
 
-/// The most tasks for each lock. A caller that passes a key on to another may spawn one.
-pub(crate) const BUDGETS: [(Pattern, f64); 4] = [
-    (Pattern::SeparateTasks, 0.5),
-    (Pattern::Stream, 0.5),
-    (Pattern::SelectsOnLost, 0.5),
-    (Pattern::Contended, 1.5),
+pub(crate) const PATTERNS: [Pattern; 4] = [
+    Pattern::SeparateTasks,
+    Pattern::Stream,
+    Pattern::SelectsOnLost,
+    Pattern::Contended,
 ];
 
 async fn lock(router: Router, pattern: Pattern, number: usize) {

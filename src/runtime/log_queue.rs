@@ -4,19 +4,20 @@
 //! test finds them right after it. It never waits for long, nor for a log that is already late.
 
 use std::cell::Cell;
-use std::mem::take;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use tracing::Level;
 
-use crate::runtime::application::ApplicationContext;
 use crate::runtime::fork::PerProcess;
-use crate::runtime::helper;
 
 /// How long a call waits for its events. If a single event takes that long, the log is stuck.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// An event is dropped if the queue has reached the limit for its level, in bytes.
+pub(crate) const DEBUG_LIMIT: usize = 3 << 20;
+pub(crate) const INFO_LIMIT: usize = 4 << 20;
+pub(crate) const WARN_LIMIT: usize = 6 << 20;
+pub(crate) const ERROR_LIMIT: usize = 7 << 20;
 
 /// The memory of a queued event, without its texts.
 const EVENT_BYTES: usize = 400;
@@ -40,59 +41,49 @@ struct Queue {
     is_stuck: bool,
 }
 
-/// Queues `write`, which holds `text` bytes. Returns false if the queue has no room for that `level`.
-/// Writes here if there is no helper, as with `on_current_runtime`.
-pub(crate) fn post(
-    level: Option<Level>,
-    text: usize,
-    write: impl FnOnce() + Send + 'static,
-) -> bool {
-    let Some(helper) = helper::SHARED.running() else {
-        write();
-        return true;
-    };
+/// Adds an event with `text` bytes, unless the queue has reached `limit`. `send` passes it to the helper.
+pub(crate) fn push(limit: usize, text: usize, send: impl FnOnce(u64, Written)) -> bool {
     let (shared, now, bytes) = (QUEUE.get(), Instant::now(), EVENT_BYTES + text);
     let mut queue = shared.0.lock();
-    let megabytes = level.map(|level| match level {
-        Level::ERROR => 7,
-        Level::WARN => 6,
-        Level::INFO => 4,
-        _ => 3,
-    });
-    if megabytes.is_some_and(|it| queue.bytes >= it << 20) {
+    if queue.bytes >= limit {
         return false;
     }
     if queue.written == queue.posted {
         queue.progress = Some((now, Duration::ZERO));
     }
     (queue.posted, queue.bytes) = (queue.posted + 1, queue.bytes + bytes);
-    let application = ApplicationContext::current();
-    (application.exit_work.last_event).store(queue.posted, Ordering::Relaxed);
     OWN_EVENT.set(queue.posted);
-    helper.post(move || {
-        let _count = scopeguard::guard(QUEUE.get(), |shared| {
-            let mut queue = shared.0.lock();
-            (queue.written, queue.bytes) = (queue.written + 1, queue.bytes - bytes);
-            (queue.progress, queue.is_stuck) = (Some((Instant::now(), now.elapsed())), false);
-            shared.1.notify_all();
-        });
-        application.with_signals(write);
-    });
+    send(queue.posted, Written(now, bytes));
     true
 }
 
-/// Counts an event for which there was no room. The helper calls `report` at the start of each gap.
-pub(crate) fn count_dropped(report: fn(u64)) {
+/// Counts an event as written when it is dropped. Has the event's time and size.
+pub(crate) struct Written(Instant, usize);
+
+impl Drop for Written {
+    fn drop(&mut self) {
+        let shared = QUEUE.get();
+        let mut queue = shared.0.lock();
+        (queue.written, queue.bytes) = (queue.written + 1, queue.bytes - self.1);
+        (queue.progress, queue.is_stuck) = (Some((Instant::now(), self.0.elapsed())), false);
+        shared.1.notify_all();
+    }
+}
+
+pub(crate) fn has_room_for_span() -> bool {
+    QUEUE.get().0.lock().bytes < DEBUG_LIMIT
+}
+
+/// Counts an event for which there was no room. Returns true for the first since [`take_dropped`].
+pub(crate) fn count_dropped() -> bool {
     let shared = QUEUE.get();
     let mut queue = shared.0.lock();
     queue.dropped += 1;
-    if queue.dropped == 1 {
-        drop(queue);
-        post(None, 0, move || {
-            let dropped = take(&mut shared.0.lock().dropped);
-            report(dropped);
-        });
-    }
+    queue.dropped == 1
+}
+
+pub(crate) fn take_dropped() -> u64 {
+    std::mem::take(&mut QUEUE.get().0.lock().dropped)
 }
 
 /// Returns the position of the newest event.
