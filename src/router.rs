@@ -24,13 +24,14 @@ use crate::error::Error;
 use crate::lease::closing::shutdown::ShutdownReport;
 use crate::lease::guard::Guard;
 use crate::lease::leases::{Leases, unreserved_key};
-use crate::lease::resume::Resume;
+use crate::lease::resume::resume_on_drop;
 use crate::lease::scoped::{Fallible, WithError};
 use crate::proto::lease::{IntoKey, Key};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
 use crate::proto::quorum::majority;
 use crate::rebalancer::Rebalancer;
+use crate::runtime::log_queue;
 use crate::telemetry::hot_keys::HotKey;
 use crate::telemetry::stats::Stats;
 
@@ -159,9 +160,12 @@ impl Router {
     /// Cancel safe.
     #[doc(alias("health", "is_ready", "ping"))]
     pub async fn check_ready(&self) -> Result<(), Error> {
-        let _resume = Resume::on_return();
-        self.leases.connected(None).await?;
-        health::check(&self.leases).await
+        let _resume = resume_on_drop();
+        let checked = async {
+            self.leases.connected(None).await?;
+            health::check(&self.leases).await
+        };
+        checked.await.inspect_err(|_| log_queue::add_all())
     }
 
     /// Creates a router with `nodes` in-memory nodes, for experiments and tests.
@@ -465,7 +469,7 @@ impl Router {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn inspect(&self, key: impl IntoKey) -> Result<Option<HeldKey>, Error> {
-        let _resume = Resume::on_return();
+        let _resume = resume_on_drop();
         let key = self.leases.check_key(key)?;
         self.leases.inspect(&key).await
     }
@@ -560,7 +564,7 @@ impl Router {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn drained(&self) -> bool {
-        let _resume = Resume::after_events();
+        let _resume = resume_on_drop();
         self.leases.drained().await
     }
 
@@ -604,7 +608,7 @@ impl Router {
     /// A dropped call has still closed the router. It revokes nothing before its timeout.
     #[doc(alias = "close")]
     pub async fn graceful_shutdown(&self, timeout: Duration) -> ShutdownReport {
-        let _resume = Resume::after_events();
+        let _resume = resume_on_drop();
         let report = self.leases.graceful_shutdown(timeout).await;
         self.finish_first_steps().await;
         report
@@ -622,7 +626,7 @@ impl Router {
     /// # Cancel safety
     /// A dropped call has still closed the router.
     pub async fn shutdown(self) -> bool {
-        let _resume = Resume::after_events();
+        let _resume = resume_on_drop();
         let is_released = self.leases.shutdown().await;
         self.finish_first_steps().await;
         is_released

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::error::Error;
-use crate::lease::resume::{Resume, return_to_caller};
+use crate::lease::resume::{resume_on_drop, return_to_caller};
 use crate::router::connector::Connector;
 use crate::router::{Router, RouterBuilder};
 use crate::runtime::executor::Executor;
@@ -25,7 +25,7 @@ impl BackgroundRuntime {
     /// Creates a router that has connected.
     pub(super) fn connect(builder: RouterBuilder) -> Result<Self, Error> {
         let (connector, router, executor) = create(builder)?;
-        let _resume = Resume::after_events();
+        let _resume = resume_on_drop();
         run_on(&executor, connector.connect_in_task())??;
         Ok(Self { router, executor })
     }

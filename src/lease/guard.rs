@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use futures_util::TryFutureExt;
+
 use crate::clock;
 use crate::error::{Causes, Error, Loss};
 use crate::lease::leases::Leases;
 use crate::lease::lifecycle::renewal::Renewals;
 use crate::lease::local_queue::ticket::Ticket;
-use crate::lease::resume::{Resume, SameProcess, resume, return_to_caller};
+use crate::lease::resume::{SameProcess, resumed, return_to_caller};
 use crate::lease::state::Lease;
 use crate::proto::lease::{Fence, HandedOver, Key, Ttl};
 use crate::proto::lease_record::state::LeaseState;
@@ -23,6 +25,7 @@ use crate::proto::operation::release::ReleaseOutcome;
 use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
+use crate::runtime::log_queue;
 use crate::telemetry::events;
 
 /// A lease on a key, from the moment it is granted.
@@ -306,9 +309,8 @@ impl Guard {
     /// Like [`extend`](Self::extend).
     pub async fn extend_to(&self, ttl: Duration) -> Result<(), Error> {
         self.lifecycle().check_tasks()?;
-        let _resume = Resume::on_return();
-        let extended = self.extend_with_restarts(ttl).await;
-        extended.inspect_err(|_| self.lease.own_events())
+        let extend = self.extend_with_restarts(ttl);
+        resumed(pin!(extend.inspect_err(|_| log_queue::add_all()))).await
     }
 
     async fn extend_with_restarts(&self, ttl: Duration) -> Result<(), Error> {
@@ -374,11 +376,11 @@ impl Guard {
     /// Like [`extend`](Self::extend).
     pub async fn downgrade(&self) -> Result<(), Error> {
         self.lifecycle().check_tasks()?;
-        let _resume = Resume::on_return();
         self.leases.add_unqueued(&self.lease);
         self.lease.sharing.downgrade();
         let extended = self.extend().await;
         self.lease.leave_queue();
+        return_to_caller();
         extended
     }
 
@@ -446,8 +448,7 @@ impl Guard {
     /// Like `release`, but also returns the reason if the lease had already ended.
     pub(crate) async fn release_with_loss(self) -> Result<(Released, Option<Loss>), Error> {
         self.lifecycle().check_origin()?;
-        let (mut end, mut is_waiting) = (pin!(self.end()), false);
-        Ok(poll_fn(|context| resume(&mut is_waiting, true, || end.as_mut().poll(context))).await)
+        Ok(resumed(pin!(self.end())).await)
     }
 
     /// Ends the lease for this holder. Returns the reason if it had already ended, and whether this
@@ -476,7 +477,7 @@ impl Guard {
         };
         // A lease that has ended locally is too late, even if the nodes still had its entries.
         if loss.is_some() {
-            lease.own_events();
+            log_queue::add_all();
             return (Released::TooLate, loss);
         }
         match outcome {
@@ -492,6 +493,7 @@ impl Guard {
                 (Released::TooLate, Some(loss))
             }
             Some(ReleaseOutcome::Unknown { refusals }) => {
+                log_queue::add_all();
                 let later = lease.later_view();
                 let causes = later.as_ref().unwrap_or(&lease.view_nodes).causes(refusals);
                 events::release_unanswered(&lease.key, self.fence, &Causes(&causes));
@@ -513,7 +515,7 @@ impl Drop for Guard {
             // The runtime must be known before the release starts, and may have to wait right after.
             self.leases.executor.flush_at_exit(|| false);
             if self.leave(clock::now()).0.is_some() {
-                self.lease.own_events();
+                log_queue::add_all();
             }
             self.leases.flush_at_exit();
             return_to_caller();

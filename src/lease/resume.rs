@@ -10,13 +10,15 @@
 //! its telemetry, right after the call. So it first waits for the call's events, and reports the metrics.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
 
 use crate::runtime::fork::ProcessOrigin;
-use crate::runtime::{helper, log_queue, wake};
+use crate::runtime::worker::{self, THREAD};
+use crate::runtime::{helper, log_queue};
 use crate::telemetry::handles;
 
 /// Prepares the current thread for the application's code, which may block it.
@@ -29,64 +31,60 @@ fn prepare_thread(may_wait: bool) {
     if helper::must_not_block() {
         return;
     }
-    let (has_woken, event) = (wake::take_wake(), log_queue::take_own());
-    if !(has_woken || event > 0 || handles::has_pending()) {
+    let (has_overtaken, waking_task) =
+        THREAD.with(|it| (it.has_overtaken.take(), it.waking_task.take()));
+    let event = log_queue::take_own();
+    if !(has_overtaken || waking_task.is_some() || event > 0 || handles::has_pending()) {
         return;
     }
-    let runtime = tokio::task::try_id().and_then(|_| Handle::try_current().ok());
+    let task = tokio::task::try_id();
+    let runtime = task.and_then(|_| Handle::try_current().ok());
     match runtime.filter(|it| it.metrics().num_workers() > 1) {
-        Some(runtime) if has_woken => drop(runtime.spawn(async {})),
+        Some(runtime) => {
+            // A second task pushes out the first, which always wakes an idle worker. That worker polls
+            // the sockets, on which the woken caller depends with `on_current_runtime`.
+            let tasks = (2 * u8::from(waking_task == task)).max(has_overtaken.into());
+            (0..tasks).for_each(|_| drop(runtime.spawn(async { worker::mark() })));
+        }
         None if may_wait => {
-            log_queue::wait_in_call(event, log_queue::CALL_TIMEOUT);
+            log_queue::wait_in_call(event);
             handles::report_pending();
         }
-        _ => {}
+        None => {}
     }
 }
 
 /// Polls a call, and resumes its caller if it is ready.
 #[inline]
-pub(crate) fn resume<T>(
-    is_waiting: &mut bool,
-    may_wait: bool,
-    poll: impl FnOnce() -> Poll<T>,
-) -> Poll<T> {
+fn resume<T>(is_waiting: &mut bool, may_wait: bool, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
     if *is_waiting {
-        wake::record_wake();
+        THREAD.with(|it| it.has_overtaken.set(true));
     }
     let polled = poll();
     *is_waiting = polled.is_pending();
     match polled {
         Poll::Ready(_) => prepare_thread(may_wait),
-        // A call that waits leaves its worker to the tasks that it has woken.
-        Poll::Pending => _ = wake::take_wake(),
+        Poll::Pending => THREAD.with(|it| it.has_overtaken.set(false)),
     }
     polled
 }
 
-/// Resumes the caller of an async function when it is dropped. The events after its position in
-/// the log, if it has one, count as the call's own.
-pub(crate) struct Resume(Option<u64>);
-
-impl Resume {
-    pub(crate) fn on_return() -> Self {
-        Self(None)
-    }
-
-    /// For a call that the router's tasks carry out and report, such as a connect.
-    pub(crate) fn after_events() -> Self {
-        Self(Some(log_queue::newest()))
-    }
+/// Awaits `work`, and resumes the caller.
+pub(crate) fn resumed<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
+    let mut is_waiting = false;
+    poll_fn(move |it| resume(&mut is_waiting, true, || Pin::new(&mut work).poll(it)))
 }
 
-impl Drop for Resume {
-    fn drop(&mut self) {
-        if self.0.is_some_and(|since| log_queue::newest() > since) {
-            log_queue::add_own(log_queue::newest());
+/// Resumes the caller when it is dropped. This is for a call that the router's tasks carry out and
+/// report, such as a connect, so all events since its start count as its own.
+pub(crate) fn resume_on_drop() -> impl Drop {
+    scopeguard::guard(log_queue::newest(), |since| {
+        if log_queue::newest() > since {
+            log_queue::add_all();
         }
-        wake::record_wake();
+        THREAD.with(|it| it.has_overtaken.set(true));
         return_to_caller();
-    }
+    })
 }
 
 /// A public future that its caller can store. It runs only in the process that created it.

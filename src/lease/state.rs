@@ -3,8 +3,7 @@
 //! The lease's [`LeaseState`] makes the protocol decisions. This module reads and updates that state,
 //! `renewal.rs` extends the lease, `ending.rs` ends it, and `release.rs` removes its entries.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -22,7 +21,8 @@ use crate::proto::operation::acquire::{AcquireParams, Denied, Grant};
 use crate::proto::operation::release::ReleaseVotes;
 use crate::proto::time::Instant;
 use crate::runtime::helper::without_blocking;
-use crate::runtime::wake::{self, Caller};
+use crate::runtime::wake::Caller;
+use crate::runtime::worker;
 use crate::telemetry::stats::Counters;
 
 /// One lease, from before its attempt until after its release.
@@ -53,9 +53,8 @@ pub(super) struct State {
 pub(crate) struct Signal {
     /// Wakes tasks that await the lease's end or an extend.
     pub(super) changed: Notify,
-    /// The position of the lease's last event in the log's queue.
-    pub(super) last_event: AtomicU64,
-    pub(super) is_loss_reported: AtomicBool,
+    /// Set when the loss has been reported: the position of the warning in the log's queue.
+    pub(super) warning: OnceLock<u64>,
 }
 
 /// The data that a lease needs in only one phase of its life. An enum saves memory, because there
@@ -121,7 +120,7 @@ impl State {
             && Arc::strong_count(signal) > 1
         {
             signal.changed.notify_waiters();
-            wake::record_wake();
+            worker::record_wake();
         }
         changed
     }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::proto::lease::Key;
 use crate::runtime::shrink::shrink_if_sparse;
-use crate::runtime::wake;
+use crate::runtime::worker;
 
 /// The maximum number of watched keys per node. Waiters for further keys poll.
 const MAX_WATCHED: usize = 65_536;
@@ -106,7 +106,7 @@ impl Watchers {
         let watchers = self.state.lock().watchers.remove(key);
         for (_, watcher) in watchers.into_iter().flatten() {
             let _ = watcher.send(event);
-            wake::record_wake();
+            worker::record_wake();
         }
     }
 

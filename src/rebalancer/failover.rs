@@ -7,7 +7,7 @@ use super::executor::POLL_INTERVAL;
 use super::{DEFAULT_BLOCKED_TIMEOUT, Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::resume::Resume;
+use crate::lease::resume::resume_on_drop;
 use crate::proto::membership::failover::{Move, patience};
 
 impl Rebalancer {
@@ -17,7 +17,7 @@ impl Rebalancer {
         &self,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = Resume::after_events();
+        let _resume = resume_on_drop();
         // After false alarms, the next one can be hours away.
         let is_pending = |nodes: &ViewNodes, it: &Move| {
             nodes.view.out().contains(&it.name)
@@ -45,7 +45,7 @@ impl Rebalancer {
         &self,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = Resume::after_events();
+        let _resume = resume_on_drop();
         self.wait_while(|nodes, _| nodes.view.is_automatic_change(), progress)
             .await
     }

@@ -15,7 +15,7 @@ use crate::config::{
     Config, ConfigError, Init, NodeConfig, OnDataLoss, RouterConfig, first_duplicate,
 };
 use crate::error::Error;
-use crate::lease::resume::Resume;
+use crate::lease::resume::resume_on_drop;
 use crate::node::{MemoryNode, Node};
 use crate::proto::membership::topology::{Override, TopologyError};
 use crate::proto::membership::view::View;
@@ -273,7 +273,7 @@ impl RouterBuilder {
     /// # Cancel safety
     /// Like [`Router::connect`].
     pub async fn connect(self) -> Result<Router, Error> {
-        let _resume = Resume::after_events();
+        let _resume = resume_on_drop();
         let (mut connector, router) = self.into_parts()?;
         connector.connect().await?;
         Ok(router)

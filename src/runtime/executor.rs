@@ -83,9 +83,7 @@ impl Executor {
             && !helper::must_not_block()
             && let Ok(runtime) = Handle::try_current()
         {
-            self.application
-                .exit_work
-                .flush_at_shutdown_of(&runtime, is_last_guard);
+            (self.application.exit_work).flush_at_shutdown_of(&runtime, is_last_guard);
         }
     }
 

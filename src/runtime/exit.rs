@@ -16,13 +16,10 @@ use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 
 use crate::runtime::fork::ProcessOrigin;
-use crate::runtime::log_queue;
+use crate::runtime::{log_queue, worker};
 
 /// How long a shutdown waits for the servers, and how long again for the guards that it drops afterward.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// How long a slow log can delay the exit.
-const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
@@ -60,7 +57,7 @@ pub(crate) struct ExitWork {
 }
 
 /// The runtimes that have used a router. Each has a task that waits for its shutdown.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Runtimes {
     creator: Option<Id>,
     all: ArcSwap<Vec<Arc<Runtime>>>,
@@ -79,23 +76,20 @@ struct Runtime {
 impl Runtimes {
     /// Returns the record of runtime `id` if it is new or ending.
     fn add(&self, id: Id) -> Option<Arc<Runtime>> {
-        loop {
-            let all = self.all.load();
-            if let Some(known) = all.iter().find(|it| it.id == id) {
-                return known.is_ending.load(SeqCst).then(|| Arc::clone(known));
-            }
-            let new = Arc::new(Runtime {
-                id,
-                operations: (self.creator != Some(id)).then(Token::default),
-                is_ending: AtomicBool::new(false),
-            });
-            self.has_others.fetch_or(new.operations.is_some(), SeqCst);
-            let alive = all.iter().filter(|it| !it.is_ending.load(SeqCst));
-            let next = alive.chain([&new]).cloned().collect();
-            if Arc::ptr_eq(&all, &self.all.compare_and_swap(&all, Arc::new(next))) {
-                return Some(new);
-            }
+        let all = self.all.load();
+        if let Some(known) = all.iter().find(|it| it.id == id) {
+            return known.is_ending.load(SeqCst).then(|| Arc::clone(known));
         }
+        let new = Arc::new(Runtime {
+            id,
+            operations: (self.creator != Some(id)).then(Token::default),
+            is_ending: AtomicBool::new(false),
+        });
+        self.has_others.fetch_or(new.operations.is_some(), SeqCst);
+        let alive = all.iter().filter(|it| !it.is_ending.load(SeqCst));
+        let next = Arc::new(alive.chain([&new]).cloned().collect());
+        let is_added = Arc::ptr_eq(&all, &self.all.compare_and_swap(&all, next));
+        if is_added { Some(new) } else { self.add(id) }
     }
 
     /// Returns the token for an operation that the current runtime starts, if that will wait for it.
@@ -113,8 +107,7 @@ impl ExitWork {
             last_event: Arc::default(),
             runtimes: Arc::new(Runtimes {
                 creator,
-                all: ArcSwap::default(),
-                has_others: AtomicBool::new(false),
+                ..Runtimes::default()
             }),
         }
     }
@@ -156,13 +149,16 @@ impl ExitWork {
                 Shutdown::with(work, Shutdown::finish);
             }
         });
-        handle.spawn(async move { while work.list.changed().await.is_ok() {} });
+        handle.spawn(async move {
+            worker::mark();
+            while work.list.changed().await.is_ok() {}
+        });
     }
 
     /// Waits until the router's events are in the log.
     pub(crate) fn flush_log(&self) {
-        let deadline = Instant::now() + LOG_TIMEOUT;
-        log_queue::wait_for(self.last_event.load(SeqCst), LOG_TIMEOUT, deadline);
+        let deadline = Instant::now() + log_queue::EXIT_TIMEOUT;
+        log_queue::wait_at_exit(self.last_event.load(SeqCst), deadline);
     }
 }
 
@@ -192,7 +188,7 @@ impl Shutdown {
             let shutdown = shutdown.get_or_insert_with(|| Self {
                 time_left: EXIT_TIMEOUT,
                 has_late_guards: false,
-                log_deadline: Instant::now() + LOG_TIMEOUT,
+                log_deadline: Instant::now() + log_queue::EXIT_TIMEOUT,
                 routers: Vec::new(),
                 origin: ProcessOrigin::current(),
             });
@@ -226,7 +222,7 @@ impl Shutdown {
             wait_while(|| work.upgrade().is_some_and(is_due));
         }
         self.time_left = deadline.saturating_duration_since(Instant::now());
-        log_queue::wait_for(work.last_event.load(SeqCst), LOG_TIMEOUT, self.log_deadline);
+        log_queue::wait_at_exit(work.last_event.load(SeqCst), self.log_deadline);
     }
 }
 

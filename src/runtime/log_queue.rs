@@ -10,8 +10,11 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::runtime::fork::PerProcess;
 
-/// How long a call waits for its events. If a single event takes that long, the log is stuck.
+/// How long a call waits for its events.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// How long an exit waits for the log. If a single event takes that long, the log is stuck.
+pub(super) const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An event is dropped if the queue has reached the limit for its level, in bytes.
 pub(crate) const DEBUG_LIMIT: usize = 3 << 20;
@@ -33,12 +36,11 @@ thread_local! {
 struct Queue {
     posted: u64,
     written: u64,
+    last_warning: u64,
     bytes: usize,
     dropped: u64,
     /// When the helper began its present event, and how long the one before had waited.
     progress: Option<(Instant, Duration)>,
-    /// Set when a caller has found that the present event takes too long.
-    is_stuck: bool,
 }
 
 /// Adds an event with `text` bytes, unless the queue has reached `limit`. `send` passes it to the helper.
@@ -52,6 +54,9 @@ pub(crate) fn push(limit: usize, text: usize, send: impl FnOnce(u64, Written)) -
         queue.progress = Some((now, Duration::ZERO));
     }
     (queue.posted, queue.bytes) = (queue.posted + 1, queue.bytes + bytes);
+    if let WARN_LIMIT | ERROR_LIMIT = limit {
+        queue.last_warning = queue.posted;
+    }
     OWN_EVENT.set(queue.posted);
     send(queue.posted, Written(now, bytes));
     true
@@ -65,7 +70,7 @@ impl Drop for Written {
         let shared = QUEUE.get();
         let mut queue = shared.0.lock();
         (queue.written, queue.bytes) = (queue.written + 1, queue.bytes - self.1);
-        (queue.progress, queue.is_stuck) = (Some((Instant::now(), self.0.elapsed())), false);
+        queue.progress = Some((Instant::now(), self.0.elapsed()));
         shared.1.notify_all();
     }
 }
@@ -96,6 +101,11 @@ pub(crate) fn add_own(position: u64) {
     OWN_EVENT.set(OWN_EVENT.get().max(position));
 }
 
+/// Makes all queued events the current call's. They may explain why it has failed.
+pub(crate) fn add_all() {
+    add_own(newest());
+}
+
 /// Runs `work`, and also returns the position of the last event that it has queued, or 0.
 pub(crate) fn track<T>(work: impl FnOnce() -> T) -> (T, u64) {
     let earlier = take_own();
@@ -110,26 +120,30 @@ pub(crate) fn take_own() -> u64 {
     OWN_EVENT.take()
 }
 
-/// Waits up to `timeout` for the event at `position`, unless the log is already further behind than that.
-pub(crate) fn wait_in_call(position: u64, timeout: Duration) {
-    let keeps_up = || (QUEUE.get().0.lock().progress).is_some_and(|it| it.1 < timeout);
+/// Waits for the event at `position`, unless the log is already late.
+pub(crate) fn wait_in_call(position: u64) {
+    let keeps_up = || (QUEUE.get().0.lock().progress).is_some_and(|it| it.1 < CALL_TIMEOUT);
     if position > 0 && keeps_up() {
-        wait_for(position, timeout, Instant::now() + timeout);
+        wait_for(position, CALL_TIMEOUT, Instant::now() + CALL_TIMEOUT);
     }
 }
 
+/// Gives warnings more time than other events, for which a locked standard output must not delay a tool.
+pub(super) fn wait_at_exit(position: u64, deadline: Instant) {
+    let last_warning = QUEUE.get().0.lock().last_warning;
+    wait_for(position.min(last_warning), EXIT_TIMEOUT, deadline);
+    wait_for(position, CALL_TIMEOUT, deadline);
+}
+
 /// Waits for the event at `position`, until the `deadline` or until one event has taken `timeout`.
-pub(super) fn wait_for(position: u64, timeout: Duration, deadline: Instant) {
+fn wait_for(position: u64, timeout: Duration, deadline: Instant) {
     let shared = QUEUE.get();
     let mut queue = shared.0.lock();
     while let Some((began, _)) = queue.progress
         && queue.written < position.min(queue.posted)
-        && !queue.is_stuck
-    {
-        let limit = deadline.min(began + timeout);
-        if shared.1.wait_until(&mut queue, limit).timed_out() {
-            queue.is_stuck = (queue.progress).is_some_and(|it| it.0.elapsed() >= CALL_TIMEOUT);
-            return;
-        }
-    }
+        && !(shared
+            .1
+            .wait_until(&mut queue, deadline.min(began + timeout)))
+        .timed_out()
+    {}
 }

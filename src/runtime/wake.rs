@@ -4,14 +4,14 @@
 //! a system call each time, and a busy runtime takes only one task from there in a few dozen. So after
 //! a batch of replies, a connection spawns one task that wakes the callers inside their runtime.
 //!
-//! This applies to every caller inside a task, although some need no worker, such as a local task.
-//! So if no worker comes for a moment, the connection wakes its callers itself until one does.
+//! This applies to every caller that waits in a task on one of that runtime's workers. The workers may be
+//! blocked, so if none comes for a moment, the connection wakes its callers itself until one does.
 //!
 //! A connection's own thread reads each reply at once, however busy the application is. Its callers
 //! would always find it idle, and write their requests one by one. So the connection holds requests
 //! back while many callers are about to run.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem::replace;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::time::{Instant, sleep_until};
 
 use crate::runtime::application::ApplicationContext;
-use crate::runtime::helper;
+use crate::runtime::{helper, worker};
 
 /// For fewer replies, the extra task would cost more than it saves.
 const MIN_BATCH: usize = 3;
@@ -45,14 +45,13 @@ pub(crate) trait Batching: Send + Sync + 'static {
 thread_local! {
     /// Inside [`Relay::batch`], its runtime. Also the callers there that have been answered.
     static BATCH: RefCell<(Option<Id>, Vec<Waker>)> = const { RefCell::new((None, Vec::new())) };
-    static MAY_STALL: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The caller that awaits a reply, if any.
 #[derive(Debug, Default)]
 pub(crate) struct Caller {
     waker: Option<Waker>,
-    /// The runtime of its task. Cleared by a wake from outside of that runtime.
+    /// The runtime on whose worker it waits. Cleared by a wake that is not relayed.
     runtime: Option<Id>,
 }
 
@@ -60,8 +59,9 @@ impl Caller {
     pub(crate) fn register(&mut self, context: &Context<'_>) {
         if !(self.waker.as_ref()).is_some_and(|it| it.will_wake(context.waker())) {
             self.waker = Some(context.waker().clone());
-            self.runtime =
-                tokio::task::try_id().and_then(|_| Some(Handle::try_current().ok()?.id()));
+            let is_worker = worker::THREAD.with(|it| it.runs_tasks.get());
+            let task = tokio::task::try_id().filter(|_| is_worker);
+            self.runtime = task.and_then(|_| Some(Handle::try_current().ok()?.id()));
         }
     }
 
@@ -73,29 +73,15 @@ impl Caller {
             let (runtime, wakers) = &mut *batch.borrow_mut();
             wakers.extend(waker.take_if(|_| runtime.is_some() && *runtime == self.runtime));
         });
-        // With `on_current_runtime`, the wake comes from inside.
-        (self.runtime).take_if(|_| waker.is_some() && helper::must_not_block());
-        waker
+        waker.inspect(|_| self.runtime = None)
     }
 
-    /// Called when the caller takes its reply. After a wake from inside its runtime, it has overtaken no task.
+    /// Called when the caller takes its reply. After a relayed wake, it has overtaken no task.
     pub(crate) fn resume(&self) {
         if self.waker.is_none() && self.runtime.is_some() {
-            MAY_STALL.set(false);
+            worker::THREAD.with(|it| it.has_overtaken.set(false));
         }
     }
-}
-
-/// Records that another task may now wait for this thread; see `lease/resume.rs`.
-#[inline]
-pub(crate) fn record_wake() {
-    MAY_STALL.set(true);
-}
-
-/// Returns true, once, if another task may be waiting for this thread.
-#[inline]
-pub(crate) fn take_wake() -> bool {
-    MAY_STALL.take()
 }
 
 /// Wakes the callers of one connection.
@@ -131,10 +117,9 @@ impl Relay {
         replies: usize,
         deliver: impl FnOnce(),
     ) {
-        let has_workers = || !self.relayed.lock().is_overdue();
-        let Some(runtime) =
-            (self.runtime.as_ref()).filter(|_| replies >= MIN_BATCH && has_workers())
-        else {
+        let is_overdue = |it: &Relayed| it.deadline.is_some() && !it.has_timer;
+        let is_relayed = replies >= MIN_BATCH && !is_overdue(&self.relayed.lock());
+        let Some(runtime) = self.runtime.as_ref().filter(|_| is_relayed) else {
             return deliver();
         };
         BATCH.with_borrow_mut(|it| it.0 = Some(runtime.id()));
@@ -170,13 +155,8 @@ impl Relay {
     }
 }
 
-impl Relayed {
-    fn is_overdue(&self) -> bool {
-        self.deadline.is_some() && !self.has_timer
-    }
-}
-
 async fn wake_in_runtime(relayed: Arc<Mutex<Relayed>>, sender: Arc<impl Batching>) {
+    worker::mark();
     let woken = {
         let mut relayed = relayed.lock();
         (relayed.tasks, relayed.deadline) = (relayed.tasks - 1, None);

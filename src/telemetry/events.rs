@@ -9,7 +9,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::{Level, enabled, field};
 
 #[cfg(feature = "redis")]
-use crate::config::url_settings::resembles_setting;
+use crate::config::{node_url::may_concern_safety, url_settings::resembles_setting};
 use crate::error::{Error, Loss, NodeCause, whole_millis};
 use crate::proto::lease::{Fence, Key};
 use crate::proto::membership::view::View;
@@ -124,10 +124,7 @@ pub(crate) fn fields_ignored(address: &dyn fmt::Display, fields: &[&str]) {
             "warning: the parameter {name} of {address} is ignored: check its spelling, or set it under [router] or in the builder"
         );
     }
-    for name in fields
-        .iter()
-        .filter(|it| crate::config::node_url::may_concern_safety(it))
-    {
+    for name in fields.iter().filter(|it| may_concern_safety(it)) {
         notice!(
             "warning: the parameter {name} of {address} is ignored: select TLS and the database as in rediss://host/3, and configure certificates under [tls]"
         );

@@ -304,7 +304,6 @@ macro_rules! version {
             };
 
             use super::Update;
-
             use crate::telemetry::metric_names::{ALL, Kind};
 
             pub(super) fn recorder_id() -> usize {

@@ -1,7 +1,6 @@
 //! The metrics of routers and nodes. Handles are registered once, with the recorder
 //! installed at that time, and kept.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use crate::telemetry::metric_names::{self, Metric};
 
 /// Registers one handle for each value of the last label of `metric`. `node` is the value of the
 /// `node` label, if the metric has one.
-fn each<T: fmt::Debug, const N: usize>(
+fn each<T, const N: usize>(
     metric: &Metric,
     node: Option<&str>,
     new: impl Fn(&Metric, &[(&'static str, &str)]) -> T,
@@ -90,7 +89,7 @@ impl Outcome {
 }
 
 /// The metrics of a node of any kind.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct NodeMeter {
     parts: Option<Arc<NodeParts>>,
 }
@@ -107,26 +106,20 @@ struct NodeParts {
 impl NodeMeter {
     /// Registers the metrics of the named node.
     pub(crate) fn new(node: &str) -> Self {
-        let parts = || {
-            Arc::new(NodeParts {
-                states: each(&metric_names::NODE_STATE, Some(node), GaugeHandle::new),
-                failed_over: GaugeHandle::new(&metric_names::NODE_FAILED_OVER, &[("node", node)]),
-                requests: each(&metric_names::NODE_REQUESTS, Some(node), CounterHandle::new),
-                errors: each(&metric_names::NODE_ERRORS, Some(node), CounterHandle::new),
-                round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[("node", node)]),
-            })
+        let parts = || NodeParts {
+            states: each(&metric_names::NODE_STATE, Some(node), GaugeHandle::new),
+            failed_over: GaugeHandle::new(&metric_names::NODE_FAILED_OVER, &[("node", node)]),
+            requests: each(&metric_names::NODE_REQUESTS, Some(node), CounterHandle::new),
+            errors: each(&metric_names::NODE_ERRORS, Some(node), CounterHandle::new),
+            round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[("node", node)]),
         };
         Self {
-            parts: METRICS_ENABLED.then(parts),
+            parts: METRICS_ENABLED.then(parts).map(Arc::new),
         }
     }
 
     fn parts(&self) -> Option<&NodeParts> {
-        if METRICS_ENABLED {
-            self.parts.as_deref()
-        } else {
-            None
-        }
+        self.parts.as_deref().filter(|_| METRICS_ENABLED)
     }
 
     /// Counts a lock request that is submitted to the node.
@@ -144,13 +137,10 @@ impl NodeMeter {
     /// Records the round-trip time of a reply, if known, or counts an error.
     pub(crate) fn on_reply(&self, answer: &Answer, took: Option<Duration>) {
         let Some(parts) = self.parts() else { return };
-        match answer {
-            Ok(_) => {
-                if let Some(took) = took {
-                    parts.round_trip.record_duration(took);
-                }
-            }
-            Err(error) => parts.errors[error.kind().metric_index()].increment(),
+        match (answer, took) {
+            (Ok(_), Some(took)) => parts.round_trip.record_duration(took),
+            (Ok(_), None) => {}
+            (Err(error), _) => parts.errors[error.kind().metric_index()].increment(),
         }
     }
 
@@ -187,12 +177,6 @@ impl NodeMeter {
         for (at, level) in parts.states.iter().enumerate() {
             level.set(u32::from(state == Some(at)));
         }
-    }
-}
-
-impl fmt::Debug for NodeMeter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("NodeMeter")
     }
 }
 

@@ -8,11 +8,11 @@ use serde::Serialize;
 
 use crate::clock::stall;
 use crate::error::{Error, Loss};
+use crate::runtime::log_queue;
 use crate::runtime::stripes::Striped;
 use crate::telemetry::handles::{CounterHandle, GaugeHandle, METRICS_ENABLED};
 use crate::telemetry::hot_keys::HotKeys;
-use crate::telemetry::metric_names;
-use crate::telemetry::metric_names::Metric;
+use crate::telemetry::metric_names::{self, Metric};
 use crate::telemetry::metrics::{Outcome, RouterMeter};
 
 /// A router's statistics since its creation; see [`Router::stats`](crate::Router::stats).
@@ -170,6 +170,9 @@ impl CallMetrics {
     /// Records that the call failed, and returns `error`.
     #[cold]
     pub(crate) fn failed(&mut self, error: Error) -> Error {
+        if !error.is_contention() {
+            log_queue::add_all();
+        }
         if let Some((_, outcome)) = &mut self.call {
             *outcome = Outcome::from_error(&error);
         }
@@ -206,10 +209,8 @@ impl Counter {
     }
 
     fn sum(&self) -> u64 {
-        self.stripes
-            .iter()
-            .map(|stripe| stripe.load(Ordering::Relaxed))
-            .sum()
+        let stripes = self.stripes.iter();
+        stripes.map(|it| it.load(Ordering::Relaxed)).sum()
     }
 }
 

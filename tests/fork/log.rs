@@ -2,12 +2,12 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ringlock::blocking;
+use ringlock::{Init, Router, blocking};
 use ringlock_test_support::log::log_to;
-use ringlock_test_support::{TEST_TIMEOUT, ms, wait_until};
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT, ms, wait_until};
 use tracing::Level;
 use tracing::dispatcher::set_global_default;
 
@@ -15,7 +15,9 @@ use crate::threads::{builder, doomed};
 use crate::{Scene, Stage, connect, runtime};
 
 pub(crate) const SCENES: &[(&str, Scene)] = scenes![
-    the_warning_of_a_loss_is_written_before_the_holder_learns_of_it,
+    the_news_of_a_loss_comes_first_and_its_warning_before_the_thread_ends,
+    an_exit_waits_for_a_slow_warning,
+    a_failed_call_waits_for_the_warning_that_explains_it,
     a_call_does_not_wait_for_the_events_of_others,
     no_exit_waits_for_a_log_that_is_known_to_be_stuck,
     a_stuck_log_keeps_few_events_and_reports_the_gap,
@@ -36,35 +38,56 @@ fn stuck_log(level: Level) -> (mpsc::Sender<()>, mpsc::Receiver<String>) {
 }
 
 /// A leader may exit as soon as `lost` returns.
-fn the_warning_of_a_loss_is_written_before_the_holder_learns_of_it(stage: &Stage) {
-    const LOSSES: usize = 5;
+fn the_news_of_a_loss_comes_first_and_its_warning_before_the_thread_ends(stage: &Stage) {
+    let (resume, lines) = stuck_log(Level::WARN);
+    let creator = runtime();
+    let guards = creator.block_on(async { doomed(stage, &connect(stage).await, 1).await });
+    let lost = guards[0].lost();
+    let holder = std::thread::spawn(move || {
+        runtime().block_on(lost);
+        std::thread::spawn(move || (std::thread::sleep(ms(5)), drop(resume)));
+    });
+    holder.join().unwrap();
+    assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
+}
+
+/// Installs a log of warnings that takes `time` for each.
+fn slow_log(time: Duration) -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel();
     let log = log_to(Level::WARN, move |line| {
-        std::thread::sleep(ms(2));
-        sender.send(line).unwrap();
+        BEGUN.fetch_add(1, SeqCst);
+        std::thread::sleep(time);
+        let _ = sender.send(line);
     });
     set_global_default(log).unwrap();
-    let logged = runtime().block_on(async {
-        let (router, mut logged) = (connect(stage).await, 0);
-        for _ in 0..LOSSES {
-            let guards = doomed(stage, &router, 1).await;
-            lines.try_iter().for_each(drop);
-            guards[0].lost().await;
-            logged += lines.try_iter().filter(|it| it == "lost doomed/0").count();
-        }
-        logged
+    lines
+}
+
+fn an_exit_waits_for_a_slow_warning(stage: &Stage) {
+    let lines = slow_log(ms(400));
+    runtime().block_on(async {
+        let router = connect(stage).await;
+        let _doomed = doomed(stage, &router, 1).await;
+        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
     });
-    // The wait is short, so a busy machine can delay a warning beyond it. Without the wait, none is in time.
-    assert!(logged > LOSSES / 2, "{logged} of {LOSSES}");
+    assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
+}
+
+fn a_failed_call_waits_for_the_warning_that_explains_it(_: &Stage) {
+    let (lines, server) = (slow_log(ms(20)), RedisServer::start());
+    let builder = Router::builder().node("a", server.url()).init(Init::Now);
+    runtime().block_on(async {
+        let router = builder.connect().await.unwrap();
+        drop(server);
+        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        router.try_acquire("job").await.unwrap_err();
+        assert_eq!(lines.try_recv().as_deref(), Ok("lost"));
+    });
 }
 
 fn a_call_does_not_wait_for_the_events_of_others(stage: &Stage) {
     const WARNINGS: usize = 200;
-    let log = log_to(Level::WARN, |_| {
-        BEGUN.fetch_add(1, SeqCst);
-        std::thread::sleep(ms(150));
-    });
-    set_global_default(log).unwrap();
+    let _lines = slow_log(ms(150));
     runtime().block_on(async {
         let router = connect(stage).await;
         let _doomed = doomed(stage, &router, WARNINGS).await;

@@ -23,9 +23,9 @@
 //! events, sends requests or calls the local queue: a subscriber, or a node that replies
 //! synchronously, may lock the state again.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use crate::clock;
 use crate::error::Loss;
@@ -36,14 +36,15 @@ use crate::lease::scheduler::Due;
 use crate::lease::state::{Lease, Signal};
 use crate::proto::lease_record::state::{Cleanup, Ending, LeaseState};
 use crate::proto::time::Instant;
-use crate::runtime::{helper, log_queue};
+use crate::runtime::log_queue;
 use crate::telemetry::events;
 
 /// The maximum number of expiry timers per router for leases without keep-alive (B12).
 const MAX_LAPSE_TIMERS: usize = 65_536;
 
-/// How long the news of a loss waits for its warning to be written.
-const WARNING_TIMEOUT: Duration = Duration::from_millis(25);
+thread_local! {
+    static LAST_LOSS: LastLoss = LastLoss::default();
+}
 
 impl Lease {
     /// Returns why the lease has ended, or `None` if it is valid. Ends and releases an expired
@@ -98,26 +99,11 @@ impl Lease {
             self.context.counters.lost(ending.loss);
             // Unlock the state before emitting the event, because a subscriber may read the lease.
             let fence = self.read(LeaseState::fence);
-            self.report(|| events::lease_lost(&self.key, fence, ending.loss));
-            self.signal()
-                .is_loss_reported
-                .store(true, Ordering::Release);
+            let ((), position) =
+                log_queue::track(|| events::lease_lost(&self.key, fence, ending.loss));
+            self.signal().warning.get_or_init(|| position);
         }
         self.clean_up(ending, now);
-    }
-
-    /// Emits an event that the holder's next call on this lease waits for.
-    pub(super) fn report(&self, emit: impl FnOnce()) {
-        if let ((), position @ 1..) = log_queue::track(emit) {
-            self.signal().last_event.store(position, Ordering::Release);
-        }
-    }
-
-    /// Makes the current call wait for the events that were [reported](Self::report) for this lease.
-    pub(crate) fn own_events(&self) {
-        if let Some(signal) = &self.state.lock().signal {
-            log_queue::add_own(signal.last_event.load(Ordering::Acquire));
-        }
     }
 
     /// Records the hold time, disposes of the entries and passes the turn on.
@@ -219,11 +205,7 @@ impl Lease {
             // Register before checking, or an end between the two steps would be missed.
             let notified = signal.changed.notified();
             if let Some(loss) = self.check(clock::now()) {
-                if helper::must_not_block() {
-                    self.own_events();
-                } else if is_reported(loss) {
-                    signal.wait_for_warning();
-                }
+                signal.await_warning(loss);
                 return loss;
             }
             let until = self.read(LeaseState::valid_until);
@@ -238,15 +220,29 @@ fn is_reported(loss: Loss) -> bool {
 }
 
 impl Signal {
-    /// Gives the log a moment for the warning about the loss, because the holder may exit at once.
-    fn wait_for_warning(&self) {
+    /// Makes the current thread wait for the warning about `loss` before it ends. A holder may exit at
+    /// once, and the news must not wait for the log.
+    pub(super) fn await_warning(self: &Arc<Self>, loss: Loss) {
+        if is_reported(loss) {
+            log_queue::add_own(self.warning.get().copied().unwrap_or(0));
+            let _ = LAST_LOSS.try_with(|it| it.0.set(Some(Arc::clone(self))));
+        }
+    }
+}
+
+/// The last loss of which a caller on this thread has learned. With glibc, `process::exit` drops this too.
+#[derive(Default)]
+struct LastLoss(Cell<Option<Arc<Signal>>>);
+
+impl Drop for LastLoss {
+    fn drop(&mut self) {
+        let Some(signal) = self.0.take() else { return };
         let began = std::time::Instant::now();
-        // The thread that has ended the lease wakes its holder first.
-        while !self.is_loss_reported.load(Ordering::Acquire) && began.elapsed() < WARNING_TIMEOUT {
+        // The thread that ends a lease wakes the holder before it emits the warning.
+        while signal.warning.get().is_none() && began.elapsed() < log_queue::CALL_TIMEOUT {
             std::thread::yield_now();
         }
-        let position = self.last_event.load(Ordering::Acquire);
-        log_queue::wait_in_call(position, WARNING_TIMEOUT.saturating_sub(began.elapsed()));
+        log_queue::wait_in_call(signal.warning.get().copied().unwrap_or(0));
     }
 }
 

@@ -156,7 +156,7 @@ impl Operation {
         match outcome {
             ExtendOutcome::Extended(_) => counters.extended.increment(),
             ExtendOutcome::Unchanged { refusals, .. } => {
-                (self.lease).report(|| events::extend_failed(&self.lease.key, refusals.len()));
+                events::extend_failed(&self.lease.key, refusals.len());
                 counters.extend_unchanged.increment();
             }
             ExtendOutcome::Lost { .. } => counters.extend_lost.increment(),

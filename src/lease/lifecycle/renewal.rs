@@ -194,7 +194,8 @@ async fn renewed_after(lease: Arc<Lease>, end: Instant) -> Option<Renewed> {
     let signal = lease.signal();
     loop {
         let notified = signal.changed.notified();
-        if lease.check(clock::now()).is_some() {
+        if let Some(loss) = lease.check(clock::now()) {
+            signal.await_warning(loss);
             return None;
         }
         let until = lease.read(LeaseState::valid_until);

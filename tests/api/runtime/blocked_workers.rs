@@ -5,7 +5,8 @@ use std::sync::{Arc, mpsc};
 use parking_lot::Mutex;
 use ringlock::{Change, Guard, Init, Loss, NodeConfig, Password, Router, blocking};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_TTL, Cluster, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, ms, wait_until,
+    ARMS, Arm, BRIEF_TTL, Cluster, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, eventually, ms,
+    wait_until,
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
@@ -375,4 +376,23 @@ async fn a_request_is_sent_although_its_caller_blocks_a_busy_runtime() {
             .join_all()
             .await;
     }
+}
+
+/// As in a stream, one job's release wakes a waiter and awaits its reply, and the next job blocks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_blocks_does_not_stall_the_waiter_that_its_neighbor_has_woken() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let router = cluster.router(1).await;
+    let jobs = async move {
+        let _other = router.acquire("other").await.unwrap();
+        let held = router.acquire(KEY).await.unwrap();
+        let waiter = tokio::spawn(router.acquire(KEY).into_future());
+        eventually(TEST_TIMEOUT, "it waits", || router.stats().waiting > 0).await;
+        let next_job = async {
+            router.try_acquire("other").await.unwrap_err();
+            wait_until(TEST_TIMEOUT, "it is served", || waiter.is_finished());
+        };
+        tokio::join!(biased; held.release(), next_job).0.unwrap();
+    };
+    tokio::spawn(jobs).await.unwrap();
 }
