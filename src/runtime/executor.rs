@@ -106,6 +106,11 @@ impl Executor {
         matches!(self.host, Host::Application(_) | Host::Test(..)).then(|| self.runtime().id())
     }
 
+    /// Returns true if a call that is created now will run on one of ringlock's threads.
+    pub(crate) fn queues_spans(&self) -> bool {
+        matches!(self.host, Host::Thread(_)) || helper::must_not_block()
+    }
+
     pub(crate) fn runtime(&self) -> &Handle {
         match &self.host {
             Host::Pool(thread) | Host::Thread(thread) => &thread.runtime,

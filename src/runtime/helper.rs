@@ -47,10 +47,7 @@ pub(crate) fn post_event(limit: usize, text: usize, write: impl FnOnce() + Send 
     log_queue::push(limit, text, |position, written| {
         let application = ApplicationContext::current();
         (application.exit_work.last_event).store(position, Ordering::Relaxed);
-        helper.post(move || {
-            let _written = written;
-            application.with_signals(write);
-        });
+        helper.post(move || _ = (written, application.with_signals(write)));
     })
 }
 

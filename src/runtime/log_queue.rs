@@ -11,7 +11,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::runtime::fork::PerProcess;
 
 /// How long a call waits for its events.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(200);
+const CALL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How long an exit waits for the log. If a single event takes that long, the log is stuck.
 pub(super) const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -129,7 +129,7 @@ pub(crate) fn wait_in_call(position: u64) {
 }
 
 /// Gives warnings more time than other events, for which a locked standard output must not delay a tool.
-pub(super) fn wait_at_exit(position: u64, deadline: Instant) {
+pub(crate) fn wait_at_exit(position: u64, deadline: Instant) {
     let last_warning = QUEUE.get().0.lock().last_warning;
     wait_for(position.min(last_warning), EXIT_TIMEOUT, deadline);
     wait_for(position, CALL_TIMEOUT, deadline);

@@ -51,7 +51,7 @@ thread_local! {
 #[derive(Debug, Default)]
 pub(crate) struct Caller {
     waker: Option<Waker>,
-    /// The runtime on whose worker it waits. Cleared by a wake that is not relayed.
+    /// The runtime on whose worker it waits. Cleared if its reply bypasses the relay.
     runtime: Option<Id>,
 }
 

@@ -16,6 +16,7 @@ use crate::proto::membership::view::View;
 #[cfg(feature = "redis")]
 use crate::proto::node::message::NodeError;
 use crate::proto::node::message::ViewId;
+use crate::runtime::executor::Executor;
 use crate::runtime::{helper, log_queue};
 use crate::telemetry::emit::{emit, site};
 use crate::telemetry::metrics::Outcome;
@@ -448,9 +449,11 @@ pub(crate) fn forced(abandoned: &impl fmt::Debug) {
     emit!(WARN, VIEW, event = "forced", abandoned = %Plain(format_args!("{abandoned:?}")), "continuing without abandoned nodes");
 }
 
-/// The span of a call for these keys, if it is enabled. The details of a single
-/// key are computed only then.
-pub(crate) fn acquire(keys: usize, single: Option<(&Key, &dyn Fn() -> usize)>) -> Option<CallSpan> {
+/// A call's only key, and its number of replicas.
+type Single<'a> = (&'a Key, &'a dyn Fn() -> usize);
+
+/// The span of a call, if it is enabled and there is room for the updates that it will queue.
+pub(crate) fn acquire(on: &Executor, keys: usize, single: Option<Single<'_>>) -> Option<CallSpan> {
     let site = site!(DEBUG, ACQUIRE, SPAN);
     let is_enabled = Level::DEBUG <= LevelFilter::current()
         && if helper::must_not_block() {
@@ -458,7 +461,7 @@ pub(crate) fn acquire(keys: usize, single: Option<(&Key, &dyn Fn() -> usize)>) -
         } else {
             enabled!(target: ACQUIRE, Level::DEBUG)
         };
-    if !is_enabled {
+    if !is_enabled || on.queues_spans() && !log_queue::has_room_for_span() {
         return None;
     }
     let key = single.map(|(key, _)| field::display(key.clone()));
@@ -466,7 +469,7 @@ pub(crate) fn acquire(keys: usize, single: Option<(&Key, &dyn Fn() -> usize)>) -
         1 => "sharded",
         _ => "quorum",
     });
-    CallSpan::new(move || {
+    Some(CallSpan::new(move || {
         site.register();
         tracing::debug_span!(
             target: ACQUIRE,
@@ -478,7 +481,7 @@ pub(crate) fn acquire(keys: usize, single: Option<(&Key, &dyn Fn() -> usize)>) -
             outcome = field::Empty,
             fence = field::Empty,
         )
-    })
+    }))
 }
 
 /// Executes `call` in its span, and records its result there.

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use tracing::Span;
 
-use crate::runtime::{helper, log_queue};
+use crate::runtime::helper;
 
 tokio::task_local! {
     static CURRENT: CallSpan;
@@ -25,15 +25,13 @@ pub(super) fn current() -> CallSpan {
 }
 
 impl CallSpan {
-    /// Returns `None` if the log's queue is full. A span's updates are never dropped, because the helper
-    /// must close it.
-    pub(super) fn new(create: impl FnOnce() -> Span + Send + 'static) -> Option<Self> {
-        let span = log_queue::has_room_for_span().then(|| Self(Some(Arc::default())))?;
+    pub(super) fn new(create: impl FnOnce() -> Span + Send + 'static) -> Self {
+        let span = Self(Some(Arc::default()));
         span.clone().update(|span| _ = span.set(create()));
-        Some(span)
+        span
     }
 
-    /// Consumes this handle, because dropping the last one closes the span.
+    /// Consumes this handle, because dropping the last one closes the span. So no update is dropped.
     fn update(self, update: impl FnOnce(&OnceLock<Span>) + Send + 'static) {
         let Some(span) = self.0 else { return };
         if helper::must_not_block() {

@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
-use ringlock::{Init, Router, blocking};
+use ringlock::{Init, Loss, Router, blocking};
 use ringlock_test_support::log::log_to;
 use ringlock_test_support::{RedisServer, TEST_TIMEOUT, ms, wait_until};
 use tracing::Level;
@@ -15,7 +16,7 @@ use crate::threads::{builder, doomed};
 use crate::{Scene, Stage, connect, runtime};
 
 pub(crate) const SCENES: &[(&str, Scene)] = scenes![
-    the_news_of_a_loss_comes_first_and_its_warning_before_the_thread_ends,
+    only_the_end_of_the_holders_thread_waits_for_the_warning_of_a_loss,
     an_exit_waits_for_a_slow_warning,
     a_failed_call_waits_for_the_warning_that_explains_it,
     a_call_does_not_wait_for_the_events_of_others,
@@ -38,17 +39,18 @@ fn stuck_log(level: Level) -> (mpsc::Sender<()>, mpsc::Receiver<String>) {
 }
 
 /// A leader may exit as soon as `lost` returns.
-fn the_news_of_a_loss_comes_first_and_its_warning_before_the_thread_ends(stage: &Stage) {
-    let (resume, lines) = stuck_log(Level::WARN);
+fn only_the_end_of_the_holders_thread_waits_for_the_warning_of_a_loss(stage: &Stage) {
+    let (resume, _lines) = stuck_log(Level::WARN);
     let creator = runtime();
     let guards = creator.block_on(async { doomed(stage, &connect(stage).await, 1).await });
+    wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
     let lost = guards[0].lost();
-    let holder = std::thread::spawn(move || {
-        runtime().block_on(lost);
-        std::thread::spawn(move || (std::thread::sleep(ms(5)), drop(resume)));
+    let holder = std::thread::spawn(|| {
+        assert_eq!(lost.now_or_never(), Some(Loss::Gone));
+        Instant::now()
     });
-    holder.join().unwrap();
-    assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
+    assert!(holder.join().unwrap().elapsed() >= ms(10));
+    drop(resume);
 }
 
 /// Installs a log of warnings that takes `time` for each.
@@ -110,8 +112,8 @@ fn no_exit_waits_for_a_log_that_is_known_to_be_stuck(stage: &Stage) {
     let _other = runtime.block_on(connect(stage));
     let started = Instant::now();
     drop((router, runtime));
-    // A wait for the log would take 2 s.
-    assert!(started.elapsed() < ms(2_000));
+    // A wait for the log would end 2 s after its first event.
+    assert!(started.elapsed() < ms(1_000));
 }
 
 fn a_stuck_log_keeps_few_events_and_reports_the_gap(_: &Stage) {

@@ -253,7 +253,7 @@ impl IntoFuture for AcquireAll {
         let keys = self.keys.as_ref().map_or(0, Vec::len);
         Acquiring::new(
             &origin,
-            events::acquire(keys, None),
+            events::acquire(&self.each.leases.executor, keys, None),
             wrapper::run(self),
             |_| None,
         )

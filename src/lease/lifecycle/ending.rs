@@ -26,6 +26,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::clock;
 use crate::error::Loss;
@@ -41,6 +42,9 @@ use crate::telemetry::events;
 
 /// The maximum number of expiry timers per router for leases without keep-alive (B12).
 const MAX_LAPSE_TIMERS: usize = 65_536;
+
+/// How long an exit waits for the warning about a loss. The holder's other threads still work meanwhile.
+const WARNING_TIMEOUT: Duration = Duration::from_millis(10);
 
 thread_local! {
     static LAST_LOSS: LastLoss = LastLoss::default();
@@ -220,8 +224,8 @@ fn is_reported(loss: Loss) -> bool {
 }
 
 impl Signal {
-    /// Makes the current thread wait for the warning about `loss` before it ends. A holder may exit at
-    /// once, and the news must not wait for the log.
+    /// Makes the current thread wait for the warning about `loss` before it ends, because a holder may
+    /// exit at once. A blocking call waits before it returns.
     pub(super) fn await_warning(self: &Arc<Self>, loss: Loss) {
         if is_reported(loss) {
             log_queue::add_own(self.warning.get().copied().unwrap_or(0));
@@ -237,12 +241,12 @@ struct LastLoss(Cell<Option<Arc<Signal>>>);
 impl Drop for LastLoss {
     fn drop(&mut self) {
         let Some(signal) = self.0.take() else { return };
-        let began = std::time::Instant::now();
+        let deadline = std::time::Instant::now() + WARNING_TIMEOUT;
         // The thread that ends a lease wakes the holder before it emits the warning.
-        while signal.warning.get().is_none() && began.elapsed() < log_queue::CALL_TIMEOUT {
+        while signal.warning.get().is_none() && std::time::Instant::now() < deadline {
             std::thread::yield_now();
         }
-        log_queue::wait_in_call(signal.warning.get().copied().unwrap_or(0));
+        log_queue::wait_at_exit(signal.warning.get().copied().unwrap_or(0), deadline);
     }
 }
 
