@@ -6,9 +6,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Serialize;
-
 use futures_util::TryFutureExt;
+use serde::Serialize;
 
 use crate::clock;
 use crate::error::{Causes, Error, Loss};

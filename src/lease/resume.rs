@@ -41,9 +41,10 @@ fn prepare_thread(may_wait: bool) {
     let runtime = task.and_then(|_| Handle::try_current().ok());
     match runtime.filter(|it| it.metrics().num_workers() > 1) {
         Some(runtime) => {
+            let has_woken = waking_task == task;
             // A second task pushes out the first, which always wakes an idle worker. That worker polls
             // the sockets, on which the woken caller depends with `on_current_runtime`.
-            let tasks = (2 * u8::from(waking_task == task)).max(has_overtaken.into());
+            let tasks = if has_woken { 2 } else { has_overtaken.into() };
             (0..tasks).for_each(|_| drop(runtime.spawn(async { worker::mark() })));
         }
         None if may_wait => {

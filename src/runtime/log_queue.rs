@@ -141,9 +141,10 @@ fn wait_for(position: u64, timeout: Duration, deadline: Instant) {
     let mut queue = shared.0.lock();
     while let Some((began, _)) = queue.progress
         && queue.written < position.min(queue.posted)
-        && !(shared
-            .1
-            .wait_until(&mut queue, deadline.min(began + timeout)))
-        .timed_out()
-    {}
+    {
+        let limit = deadline.min(began + timeout);
+        if shared.1.wait_until(&mut queue, limit).timed_out() {
+            return;
+        }
+    }
 }
