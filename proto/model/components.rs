@@ -1,8 +1,10 @@
 //! Small models of one mechanism each, with their own states and claims.
 
+pub(crate) mod additions;
 pub(crate) mod address_checks;
 pub(crate) mod bare_majority;
 pub(crate) mod counter_floors;
+pub(crate) mod evicted_counters;
 pub(crate) mod failure_detectors;
 pub(crate) mod large_calls;
 pub(crate) mod late_waiters;

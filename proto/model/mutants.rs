@@ -347,6 +347,29 @@ mod permits {
     }
 }
 
+/// Mutants of the changes that take no joint phase.
+mod additions {
+    use crate::components::additions::{
+        HIDDEN_LIMIT, LOWER_LIMIT, Mutant, READERS_FORBIDDEN, is_caught,
+    };
+
+    each_is_caught! { Mutant;
+        with_a_lower_limit_at_once: AnyChangeAdds in LOWER_LIMIT,
+        with_readers_forbidden_at_once: AnyChangeAdds in READERS_FORBIDDEN,
+        with_a_longer_prefix_that_hides_a_higher_limit: EntriesCompared in HIDDEN_LIMIT,
+    }
+}
+
+/// Mutants of the check for an evicted fence counter.
+mod evicted_counters {
+    use crate::components::evicted_counters::{EVICTED_COUNTER, Mutant, is_caught};
+
+    each_is_caught! { Mutant;
+        with_any_count_accepted: GrantUnchecked in EVICTED_COUNTER,
+        with_only_earlier_grants_compared: OwnGrantsCompared in EVICTED_COUNTER,
+    }
+}
+
 /// Mutants of the world of parallel seals.
 mod sealers {
     use crate::components::sealers::{PARALLEL_SEALS, SealMutant, is_caught};

@@ -7,7 +7,7 @@ pub(crate) mod servers;
 
 pub mod recovery;
 
-pub use change::{change_order, failover, paxos, raise, timers, transition};
+pub use change::{additions, change_order, failover, paxos, raise, timers, transition};
 pub use configuration::{
     cluster_name, data_loss, labels, shortfall, topology, topology_diff, view,
 };

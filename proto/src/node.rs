@@ -2,6 +2,7 @@
 
 pub mod evictions;
 pub mod lock_table;
+pub mod lossy;
 pub mod message;
 pub mod timer_table;
 pub mod verification;

@@ -1,6 +1,7 @@
 //! Moving from one view to the next, by a vote of the members.
 
 mod abort;
+pub mod additions;
 pub mod change_order;
 pub mod failover;
 mod observation;

@@ -18,6 +18,8 @@
 //! - **Stable(C').** The change is finished when a majority of the members, and every member that
 //!   replies, serve this view (P9).
 //!
+//! A change that only adds permits or shared leases skips the joint view (P11).
+//!
 //! In any of these states, a member that lost its data is readmitted through further views that
 //! change only nonces (P1, M4).
 //!
@@ -44,6 +46,7 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::membership::change::abort::TransitionStop;
+use crate::membership::change::additions::only_adds;
 use crate::membership::change::observation::NodeObservation;
 pub use crate::membership::change::obstacle::Obstacle;
 pub use crate::membership::change::requests::{adopt, adopt_under, quarantine, seal};
@@ -374,6 +377,9 @@ impl Transition {
                 Some(next) if next == to => self.end_joint_phase(now),
                 _ if self.view.topology() == to => Ok(self.check_adoption()),
                 _ if self.view.is_automatic_change() => self.end_joint_phase(now),
+                _ if only_adds(self.view.topology(), to) => {
+                    self.view.with_additions(to).map(propose)
+                }
                 _ if changes.keys().any(|name| self.recipients.contains(name)) => {
                     Ok(Action::Blocked(self.members_not_serving()))
                 }

@@ -43,6 +43,11 @@ impl View {
         })
     }
 
+    /// Returns the stable view with `to`, which must only add to this view's topology (P11).
+    pub(crate) fn with_additions(&self, to: &Topology) -> Result<Self, TopologyError> {
+        Self::write(self.draft(&to.clone().canonical(), self.out(), false))
+    }
+
     /// Returns the stable view that completes the change (P3).
     pub(crate) fn completed(&self) -> Result<Self, TopologyError> {
         Self::write(self.draft(self.target(), self.target_out(), self.is_automatic_change()))
