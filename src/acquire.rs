@@ -19,6 +19,8 @@ pub(crate) mod watch;
 mod wrapper;
 mod yielding;
 
+use std::pin::pin;
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +30,7 @@ use crate::acquire::retry::{Limits, RetryPolicy};
 use crate::clock;
 use crate::config::MIN_HOLD;
 use crate::error::{Error, Loss};
+use crate::lease::cancel::unless_lost;
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
@@ -90,6 +93,7 @@ pub struct Acquire {
     pub(crate) retry: RetryPolicy,
     /// `Some` if keep-alive is on; the inner value is the interval, if one was set.
     pub(crate) keep_alive: Option<Option<Duration>>,
+    cancels_on_loss: bool,
     /// Boxed, because few calls have any: an acquire is moved several times.
     rare: Option<Box<RareSettings>>,
 }
@@ -159,6 +163,7 @@ impl Acquire {
             ttl: None,
             retry,
             keep_alive: None,
+            cancels_on_loss: false,
             rare: None,
         }
     }
@@ -415,6 +420,28 @@ impl Acquire {
         self
     }
 
+    /// Makes [`scope`](Self::scope) drop its work as soon as the lease is lost, and return
+    /// [`Error::Lost`]. So does [`run`](Self::run), and [`with`](Self::with) returns
+    /// [`WithError::Canceled`]. Awaiting the builder itself gives a guard, and ignores this setting.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
+    /// # let router = ringlock::Router::in_memory(1).await?;
+    /// # async fn export() -> ringlock::Result<()> { Ok(()) }
+    /// router.acquire("export").cancel_on_loss().scope(async |_| export().await).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The work stops at the `.await` that it has reached, so it must be safe to cancel there. **Dropping
+    /// it undoes nothing:** its earlier writes stay, a request that it has sent may still arrive, and the
+    /// tasks, threads and processes that it has started keep running. Only a resource that checks the
+    /// fencing token is safe from those.
+    #[doc(alias("abort", "stop_on_loss"))]
+    pub fn cancel_on_loss(mut self) -> Self {
+        self.cancels_on_loss = true;
+        self
+    }
+
     /// Acquires the lock with these settings, runs `work` while renewing the lease, and releases
     /// the lock. See [`Router::scope`](crate::Router::scope).
     ///
@@ -474,13 +501,19 @@ impl Acquire {
     /// Dropping it drops `work` and releases the lease.
     pub async fn with<T>(mut self, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, WithError<T>> {
         self = self.kept_alive();
+        let cancels = self.cancels_on_loss;
         let guard = self.await.map_err(WithError::NotRun)?;
-        let output = work(&guard).await;
+        let watched = if cancels {
+            slice::from_ref(&guard)
+        } else {
+            &[]
+        };
+        let output = unless_lost(watched, pin!(work(&guard))).await;
         let key = guard.key().clone();
         // If the nodes do not reply, the local clock decides and the scheduler retries the release.
         let ended = guard.release_with_loss().await;
         let loss = ended.map_or(Some(Loss::Forked), |(_, loss)| loss);
-        WithError::unless_lost(output, loss.map(|reason| (key, reason)))
+        WithError::from_work(output, loss.map(|reason| (key, reason)))
     }
 
     /// Like [`with`](Self::with), for work that can fail; see

@@ -43,6 +43,29 @@ impl Election {
         Self(self.0.grace(time))
     }
 
+    /// Makes [`scope`](Self::scope) drop its work as soon as the term is lost; see
+    /// [`Acquire::cancel_on_loss`].
+    #[must_use]
+    pub fn cancel_on_loss(self) -> Self {
+        Self(self.0.cancel_on_loss())
+    }
+
+    /// Waits until this process is elected, runs `work`, and resigns. The lease's fencing token is the
+    /// term's number. `note` is as for [`campaign`](Self::campaign).
+    ///
+    /// # Errors
+    /// Like [`Router::scope`](crate::Router::scope), but the call keeps waiting through an outage.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops `work`, and withdraws the candidate or resigns.
+    pub async fn scope<T, E: From<Error>>(
+        &self,
+        note: &str,
+        work: impl AsyncFnOnce(&Guard) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.0.clone().note(note).scope(work).await
+    }
+
     /// Waits until this process is elected. `note` tells others about the candidate, such
     /// as its address; see [`Acquire::note`].
     ///

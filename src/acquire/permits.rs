@@ -7,6 +7,7 @@ mod history;
 mod lane;
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use crate::acquire::wrapper::{self, Call};
 use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
 use crate::error::Error;
+use crate::lease::cancel::unless_lost;
 use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
@@ -26,8 +28,8 @@ use crate::telemetry::events;
 use crate::telemetry::stats::CallMetrics;
 
 /// A distributed semaphore, which limits the number of concurrent holders across all processes. The
-/// number of permits is a cluster setting: use `[[permits]]` in the initial configuration, or
-/// `ringlock plan permits`.
+/// number of permits is a cluster setting: add it with
+/// [`Router::ensure_permits`](crate::Router::ensure_permits), and change it with `ringlock plan permits`.
 ///
 /// Each permit is an exclusive lock with a number, its [`slot`](PermitGuard::slot). Like any lock,
 /// it has a fencing token and is safe in quorum mode and across restarts and membership changes. A
@@ -179,6 +181,7 @@ settings! {
         max_hold(limit: Duration);
         label(label: &str);
         note(note: &str);
+        cancel_on_loss();
     }
 }
 
@@ -226,9 +229,11 @@ impl AcquirePermit {
         work: impl AsyncFnOnce(&PermitGuard) -> T,
     ) -> Result<T, WithError<T>> {
         self = self.kept_alive();
+        let cancels = self.each.cancels_on_loss;
         let permit = self.await.map_err(WithError::NotRun)?;
-        let output = work(&permit).await;
-        WithError::unless_lost(output, permit.give_back().await)
+        let watched = if cancels { permit.as_slice() } else { &[] };
+        let output = unless_lost(watched, pin!(work(&permit))).await;
+        WithError::from_work(output, permit.give_back().await)
     }
 
     /// Like [`with`](Self::with), for work that can fail; see

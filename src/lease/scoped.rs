@@ -40,9 +40,26 @@ pub enum WithError<T> {
         /// Why the lease ended.
         reason: Loss,
     },
+    /// The lease ended while the work ran, and the work was dropped. Only a call with
+    /// [`cancel_on_loss`](crate::Acquire::cancel_on_loss) returns this.
+    Canceled {
+        /// The locked key.
+        key: Key,
+        /// Why the lease ended.
+        reason: Loss,
+    },
 }
 
 impl<T> WithError<T> {
+    /// Returns the result of work that has finished or was canceled. `lost` is what the release found.
+    pub(crate) fn from_work(
+        output: Result<T, (Key, Loss)>,
+        lost: Option<(Key, Loss)>,
+    ) -> Result<T, Self> {
+        let output = output.map_err(|(key, reason)| Self::Canceled { key, reason })?;
+        Self::unless_lost(output, lost)
+    }
+
     /// Returns `output`, wrapped in an error if the lease was `lost` before the work finished.
     pub(crate) fn unless_lost(output: T, lost: Option<(Key, Loss)>) -> Result<T, Self> {
         match lost {
@@ -55,10 +72,10 @@ impl<T> WithError<T> {
         }
     }
 
-    /// Returns the output of the work, if it ran.
+    /// Returns the output of the work, if it finished.
     pub fn into_output(self) -> Option<T> {
         match self {
-            Self::NotRun(_) => None,
+            Self::NotRun(_) | Self::Canceled { .. } => None,
             Self::Lost { output, .. } => Some(output),
         }
     }
@@ -67,6 +84,7 @@ impl<T> WithError<T> {
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> WithError<U> {
         match self {
             Self::NotRun(error) => WithError::NotRun(error),
+            Self::Canceled { key, reason } => WithError::Canceled { key, reason },
             Self::Lost {
                 output,
                 key,
@@ -107,7 +125,7 @@ pub(crate) fn flatten_fallible<T>(
             key,
             reason,
         }) => (output, Some((key, reason))),
-        Err(WithError::NotRun(error)) => return Err(error),
+        Err(error) => return Err(error.into()),
     };
     match (output, lost) {
         (Ok(value), None) => Ok(value),
@@ -124,7 +142,9 @@ impl<T> From<WithError<T>> for Error {
     fn from(error: WithError<T>) -> Self {
         match error {
             WithError::NotRun(error) => error,
-            WithError::Lost { key, reason, .. } => Self::Lost { key, reason },
+            WithError::Lost { key, reason, .. } | WithError::Canceled { key, reason } => {
+                Self::Lost { key, reason }
+            }
         }
     }
 }
@@ -136,6 +156,10 @@ impl<T> fmt::Display for WithError<T> {
             Self::Lost { key, reason, .. } => write!(
                 f,
                 "the work under {key} finished, but its lease had already ended: {reason}"
+            ),
+            Self::Canceled { key, reason } => write!(
+                f,
+                "the work under {key} was canceled, because its lease ended: {reason}"
             ),
         }
     }
@@ -150,6 +174,11 @@ impl<T> fmt::Debug for WithError<T> {
                 .field("key", key)
                 .field("reason", reason)
                 .finish_non_exhaustive(),
+            Self::Canceled { key, reason } => f
+                .debug_struct("Canceled")
+                .field("key", key)
+                .field("reason", reason)
+                .finish(),
         }
     }
 }
@@ -159,7 +188,7 @@ impl<T> std::error::Error for WithError<T> {
         match self {
             // `NotRun` displays as the inner error itself.
             Self::NotRun(error) => error.source(),
-            Self::Lost { .. } => None,
+            Self::Lost { .. } | Self::Canceled { .. } => None,
         }
     }
 }

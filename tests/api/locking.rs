@@ -1,5 +1,6 @@
 //! Acquiring, holding and releasing an exclusive lock.
 
+mod cancel_on_loss;
 mod exclusion;
 mod fallible_work;
 mod fences;

@@ -1,5 +1,6 @@
 //! Acquires several keys, all or nothing.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use crate::acquire::wrapper::{self, Call};
 use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
 use crate::error::Error;
+use crate::lease::cancel::unless_lost;
 use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{IntoKey, Key};
@@ -54,6 +56,7 @@ settings! {
         retain(time: Duration) ", for every lease";
         label(label: &str) ", for every lease";
         note(note: &str) ", for every lease";
+        cancel_on_loss() ", if any of the leases is lost";
     }
 }
 
@@ -147,11 +150,13 @@ impl AcquireAll {
         work: impl AsyncFnOnce(&GuardSet) -> T,
     ) -> Result<T, WithError<T>> {
         self = self.kept_alive();
+        let cancels = self.each.cancels_on_loss;
         let guards = self.await.map_err(WithError::NotRun)?;
-        let output = work(&guards).await;
+        let watched = if cancels { guards.as_slice() } else { &[] };
+        let output = unless_lost(watched, pin!(work(&guards))).await;
         // If the nodes do not reply, the local clock decides and the scheduler retries the release.
         let (_, lost) = guards.give_back().await;
-        WithError::unless_lost(output, lost)
+        WithError::from_work(output, lost)
     }
 
     /// Like [`with`](Self::with), for work that can fail; see

@@ -38,6 +38,10 @@ impl GuardSet {
         Self { guards }
     }
 
+    pub(crate) fn as_slice(&self) -> &[Guard] {
+        &self.guards
+    }
+
     /// Returns the guard of the first key.
     pub(crate) fn first(&self) -> &Guard {
         &self.guards[0]

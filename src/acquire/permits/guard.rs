@@ -37,6 +37,11 @@ impl PermitGuard {
         slot(self.key())
     }
 
+    /// Returns the guards of the individual permits.
+    pub(super) fn as_slice(&self) -> &[Guard] {
+        self.leases.as_slice()
+    }
+
     /// Returns the key of the first permit.
     pub(crate) fn key(&self) -> &Key {
         self.leases.first().key()

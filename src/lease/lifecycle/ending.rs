@@ -216,6 +216,18 @@ impl Lease {
             clock::within(Some(until), notified).await;
         }
     }
+
+    /// Like [`Self::ended`], but leaves it to others to notice the expiry.
+    pub(crate) async fn end_signaled(&self) {
+        let signal = self.signal();
+        loop {
+            let notified = signal.changed.notified();
+            if let Some(loss) = self.read(LeaseState::ended) {
+                return signal.await_warning(loss);
+            }
+            notified.await;
+        }
+    }
 }
 
 /// Returns false if the holder itself has ended the lease.
