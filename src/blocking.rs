@@ -111,6 +111,26 @@ impl Router {
         self.0.run(async move { router.check_ready().await })?
     }
 
+    /// Adds a limit for the semaphores with `prefix` if they have none, and returns their limit.
+    ///
+    /// # Errors
+    /// Like [`ringlock::Router::ensure_permits`](crate::Router::ensure_permits).
+    pub fn ensure_permits(&self, prefix: &str, permits: u16) -> Result<u16, Error> {
+        let (router, prefix) = (self.0.router.clone(), prefix.to_owned());
+        self.0
+            .run(async move { router.ensure_permits(&prefix, permits).await })?
+    }
+
+    /// Enables shared leases, unless the cluster has them already.
+    ///
+    /// # Errors
+    /// Like [`ringlock::Router::ensure_shared_leases`](crate::Router::ensure_shared_leases).
+    pub fn ensure_shared_leases(&self) -> Result<(), Error> {
+        let router = self.0.router.clone();
+        self.0
+            .run(async move { router.ensure_shared_leases().await })?
+    }
+
     fn from_runtime(home: BackgroundRuntime) -> Self {
         Self(Arc::new(home))
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod background;
 pub(crate) mod control;
+pub(crate) mod lossy;
 pub(crate) mod membership;
 pub(crate) mod nodes;
 pub(crate) mod recovery;

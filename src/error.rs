@@ -58,7 +58,7 @@ pub enum Error {
     },
     /// Shared leases are not enabled in this cluster.
     #[error(
-        "{key}: shared leases are disabled in this cluster: set router.shared_leases = true before its first start or, once every process runs a version that supports them, use `ringlock plan shared-leases on` and apply that plan"
+        "{key}: shared leases are disabled in this cluster: call Router::ensure_shared_leases first, or use `ringlock plan shared-leases on` and apply that plan"
     )]
     NotShared {
         /// The key for which a shared lease was requested.
@@ -90,7 +90,7 @@ pub enum Error {
     },
     /// No permit limit is configured for this semaphore.
     #[error(
-        "{key}: no permits are configured for this key: add `[[permits]]` with prefix and permits before the first start, or use `ringlock plan permits PREFIX N` on a running cluster and apply that plan"
+        "{key}: no permits are configured for this key: call Router::ensure_permits first, or use `ringlock plan permits PREFIX N` and apply that plan"
     )]
     NoPermits {
         /// The semaphore.
@@ -227,7 +227,8 @@ pub enum Error {
         causes: Vec<NodeCause>,
     },
     /// A [lazy](crate::Router::connect_lazy) router has not connected yet, or a
-    /// [readiness check](crate::Router::check_ready) has found an outage.
+    /// [readiness check](crate::Router::check_ready) has found an outage. Or
+    /// [`Router::ensure_permits`](crate::Router::ensure_permits) or its sibling has timed out.
     #[error("the router is not ready: {reason}")]
     #[non_exhaustive]
     NotReady {

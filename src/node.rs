@@ -16,6 +16,7 @@ use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::Reached;
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::membership::member_check::ExpectedMember;
+use crate::proto::node::lossy::Lossy;
 pub use crate::proto::node::message::{Answer, Reply, Request};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeState};
 use crate::proto::time::Instant;
@@ -154,6 +155,12 @@ pub trait Node: fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn can_evict(&self) -> bool {
         false
+    }
+
+    /// Returns why the node's server can lose ringlock's state unnoticed, if it can.
+    #[doc(hidden)]
+    fn lossy(&self) -> Option<Lossy> {
+        None
     }
 
     /// Returns for how long this incarnation of the node has provably lost no data, by its own

@@ -65,6 +65,7 @@ pub use crate::proto::node::message::ViewId;
 use crate::clock::StallAwareTimeout;
 use crate::cluster::control::fan_out;
 use crate::cluster::control::snapshot::ClusterSnapshot;
+use crate::cluster::lossy::refuse_lossy;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::lease::leases::Leases;
 use crate::lease::resume::resume_on_drop;
@@ -223,6 +224,10 @@ impl Rebalancer {
             Ok(status) => status,
             Err(error) => return refuse(error.to_string()),
         };
+        refuse_lossy(
+            [handle],
+            &[&plan.from, &plan.to].map(Topology::on_data_loss),
+        )?;
         let member = view_nodes.view.index_of(&handle.name);
         if let Some(member) = member {
             let is_same = status.nonce.as_ref() == Some(view_nodes.view.nonce(member));
@@ -238,7 +243,7 @@ impl Rebalancer {
         let twin = snapshot
             .answers()
             .chain(introduced)
-            .find(|(_, other)| other.incarnation == status.incarnation);
+            .find(|(_, other)| other.is_from_same_server(&status));
         if let Some((twin, _)) = twin {
             return refuse(format!("it is the same server as {}", twin.name));
         }

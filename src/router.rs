@@ -1,5 +1,6 @@
 //! The router: the client of a cluster, and the entry point for every kind of lock.
 
+mod additions;
 pub(crate) mod builder;
 pub(crate) mod connector;
 mod health;
@@ -253,8 +254,8 @@ impl Router {
     /// To change settings such as the TTL, call [`Acquire::scope`] on the builder that
     /// [`acquire`](Self::acquire) or [`try_acquire`](Self::try_acquire) returns.
     ///
-    /// `work` is not interrupted if the lease is lost. It can watch [`Guard::lost`], and its
-    /// fencing token protects what it writes.
+    /// `work` is not interrupted if the lease is lost, unless you set [`Acquire::cancel_on_loss`]. It
+    /// can watch [`Guard::lost`], and its fencing token protects what it writes.
     ///
     /// # Errors
     /// - The errors of [`Acquire`], converted: `work` has not run.
@@ -379,7 +380,7 @@ impl Router {
     }
 
     /// Returns a handle to the semaphore `key`, which admits a configured number of concurrent
-    /// holders. Contacts no server.
+    /// holders. Contacts no server. [`ensure_permits`](Self::ensure_permits) sets that number.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {

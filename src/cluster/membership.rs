@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::registry::NodeRegistry;
+use crate::proto::membership::additions::{Addition, Additions};
 use crate::proto::membership::decision::Knowledge;
 use crate::proto::membership::view::View;
 use crate::runtime::fork::ProcessOrigin;
@@ -32,6 +33,8 @@ pub(crate) struct Membership {
     /// Called after each switch to a newer view.
     on_change: Box<dyn Fn() + Send + Sync>,
     reconciler: Mutex<Option<AbortHandle>>,
+    /// What the program has asked the cluster to have.
+    additions: Mutex<Additions>,
     origin: ProcessOrigin,
 }
 
@@ -54,6 +57,7 @@ impl Membership {
             counters,
             on_change: Box::new(on_change),
             reconciler: Mutex::default(),
+            additions: Mutex::default(),
             origin: ProcessOrigin::current(),
         })
     }
@@ -87,6 +91,16 @@ impl Membership {
 
     pub(crate) fn max_ttl(&self) -> Duration {
         self.read(|nodes| nodes.view.max_ttl())
+    }
+
+    /// Makes the reconciler propose `addition` if the cluster lacks it. `view` is the current view.
+    pub(crate) fn want(&self, addition: Addition, view: &View) {
+        self.additions.lock().insert(addition, view);
+    }
+
+    /// Returns the successor of `view` with the wanted additions, if it lacks any.
+    pub(crate) fn with_additions(&self, view: &View) -> Option<View> {
+        self.additions.lock().next_view(view)
     }
 
     /// Takes ownership of the reconciler task, in order to abort it on drop.

@@ -11,7 +11,14 @@ use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::topology::Topology;
 
 /// The settings that a URL can have, besides the [`TIMES`].
-const SETTINGS: [&str; 5] = ["init", "replicas", "failover", "key_prefix", "on_data_loss"];
+const SETTINGS: [&str; 6] = [
+    "init",
+    "replicas",
+    "failover",
+    "key_prefix",
+    "on_data_loss",
+    "shared_leases",
+];
 
 /// The times that a URL can have. The range of each depends only on earlier ones.
 const TIMES: [&str; 8] = [
@@ -32,8 +39,8 @@ const COMMON_NAMES: [&str; 3] = ["ttl", "wait", "connect_timeout"];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UrlSettings {
     values: BTreeMap<String, Value>,
-    /// The reason for each time that is not used.
-    invalid_times: Vec<String>,
+    /// The reason for each setting that is not used.
+    ignored: Vec<String>,
 }
 
 impl UrlSettings {
@@ -87,13 +94,13 @@ impl UrlSettings {
             .map_err(|error| invalid(error.to_string()))?;
         let value = match (name, text.parse::<u64>(), text.parse::<bool>()) {
             ("replicas", Ok(number), _) => Value::from(number),
-            ("failover", _, Ok(is_on)) => Value::from(is_on),
+            ("failover" | "shared_leases", _, Ok(is_on)) => Value::from(is_on),
             _ => Value::from(text),
         };
         let parsed = |value| parse(&BTreeMap::from([(name.into(), value)]));
         let own = parsed(value.clone());
         if let Err(problem) = &own
-            && !TIMES.contains(&name)
+            && !may_be_invalid(name)
         {
             return Err(invalid(problem.clone()));
         }
@@ -109,8 +116,7 @@ impl UrlSettings {
         Ok(())
     }
 
-    /// Stores the settings in `config`. An invalid time only causes a warning, because URLs with one
-    /// work with earlier releases, and the defaults are safe.
+    /// Stores the settings in `config`.
     pub(super) fn apply_to(mut self, config: &mut Config) {
         let mut given = std::mem::take(&mut self.values);
         for (name, value) in SETTINGS
@@ -130,7 +136,7 @@ impl UrlSettings {
                 Ok(candidate) => *config = candidate,
                 Err(problem) => {
                     self.values.remove(&name);
-                    self.invalid_times
+                    self.ignored
                         .push(format!("the URL's {name} is ignored ({problem})"));
                 }
             }
@@ -153,6 +159,12 @@ impl UrlSettings {
     pub(super) fn replicas(&self) -> Option<usize> {
         self.values.get("replicas")?.as_u64()?.try_into().ok()
     }
+}
+
+/// Returns true if an invalid value of the setting only causes a warning. URLs with one work with earlier
+/// releases, and the defaults are safe.
+fn may_be_invalid(name: &str) -> bool {
+    TIMES.contains(&name) || name == "shared_leases"
 }
 
 /// Parses settings like the `[router]` section of a file.
@@ -194,7 +206,18 @@ impl Config {
         let served_prefix = format!("\"{}\"", served.key_prefix().unwrap_or(&default));
         let replicas = settings.replicas().map(|it| it.to_string());
         let failover = settings.values.get("failover").map(Value::to_string);
+        // A cluster that allows more than the URL asks for is no problem.
+        let shared = settings
+            .values
+            .get("shared_leases")
+            .filter(|it| **it == true);
         let pairs = [
+            (
+                "shared_leases",
+                shared.map(Value::to_string),
+                served.shared_leases.to_string(),
+                "call Router::ensure_shared_leases, or use `ringlock plan shared-leases on`",
+            ),
             ("failover", failover, served.failover().to_string(), REMEDY),
             ("key_prefix", prefix, served_prefix, Self::KEY_PREFIX_REMEDY),
             ("replicas", replicas, served.replicas.to_string(), REMEDY),
@@ -221,7 +244,7 @@ impl Config {
             Some((problem, remedy))
         });
         let invalid = settings
-            .invalid_times
+            .ignored
             .iter()
             .map(|it| (it.clone(), "correct or remove it"));
         let skips_wait = (settings.text("init").is_some() && self.router.init == crate::Init::Now)
@@ -247,6 +270,7 @@ impl Config {
             match &**name {
                 "replicas" => topology.replicas = own.replicas,
                 "failover" => topology = topology.with_failover(own.failover()),
+                "shared_leases" => topology.shared_leases |= own.shared_leases,
                 "max_ttl" => topology.max_ttl_ms = own.max_ttl_ms,
                 "view_lease" => topology.view_lease_ms = own.view_lease_ms,
                 "on_data_loss" => topology = topology.with_on_data_loss(own.on_data_loss()),
@@ -278,10 +302,10 @@ mod tests {
     fn settings_mean_the_same_as_in_a_file() {
         let list = "redis://a/1?init=never&replicas=3&key_prefix=a%26b:&ttl=1m&max_ttl=2m&view_lease=3s,\
             unix:///s?wait=0s&db=2&max_hold=2h&retain=1s&node_timeout=80ms,\
-            redis://c?connect_timeout=9s&ttl=60s&on_data_loss=continue";
+            redis://c?connect_timeout=9s&ttl=60s&on_data_loss=continue&shared_leases=true";
         let file = "[router]\ninit='never'\nreplicas=3\nkey_prefix='a&b:'\nttl='1m'\nmax_ttl='2m'\n\
             view_lease='3s'\nwait='0s'\nmax_hold='2h'\nretain='1s'\nnode_timeout='80ms'\n\
-            connect_timeout='9s'\non_data_loss='continue'";
+            connect_timeout='9s'\non_data_loss='continue'\nshared_leases=true";
         let config = list.into_config().unwrap();
         assert_eq!(config.router, file.parse::<Config>().unwrap().router);
         let urls: Vec<&str> = config.nodes.iter().map(|node| &*node.url).collect();
@@ -318,8 +342,14 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_time_is_ignored_with_a_warning() {
-        for query in ["ttl=60s", "max_ttl=600", "node_timeout=10s", "wait=true"] {
+    fn an_invalid_time_or_shared_leases_is_ignored_with_a_warning() {
+        for query in [
+            "ttl=60s",
+            "max_ttl=600",
+            "node_timeout=10s",
+            "wait=true",
+            "shared_leases=yes",
+        ] {
             let config = format!("redis://a?{query}").into_config().unwrap();
             assert_eq!(config.router, RouterConfig::default());
             assert_eq!(config.url_setting_problems(&config.layout()).len(), 1);
@@ -331,7 +361,10 @@ mod tests {
         for (list, problem) in [
             ("redis://a?on_data_loss=true", "`wait` or `continue`"),
             ("redis://a?on_data_loss", "`wait` or `continue`"),
-            ("redis://a?on-data-loss=continue", "under [router]"),
+            (
+                "redis://a?on-data-loss=continue",
+                "on-data-loss: write on_data_loss",
+            ),
             (
                 "redis://a?init=wait,redis://b?init=never",
                 "contradicts an earlier init",

@@ -37,6 +37,7 @@ use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::{MIN_CHECK_INTERVAL, Reached};
 use crate::proto::membership::member_check::ExpectedMember;
+use crate::proto::node::lossy::Lossy;
 use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
 use crate::runtime::executor::Executor;
@@ -257,6 +258,10 @@ impl Node for RedisNode {
         self.pipeline.evictions.are_possible()
     }
 
+    fn lossy(&self) -> Option<Lossy> {
+        self.pipeline.evictions.lossy()
+    }
+
     fn heed_longest_ttl(&self, ttl: Duration) {
         self.set_longest_ttl(ttl);
     }
@@ -364,6 +369,8 @@ impl Node for RedisNode {
     fn check_address(&self) -> BoxFuture<'_, Reached> {
         Box::pin(async {
             let own = self.pipeline.member_check.lock().incarnation();
+            // A5: an opaque server cannot be told from its successor.
+            let own = own.filter(|_| self.lossy() != Some(Lossy::Opaque));
             // Sentinels and a Redis Cluster demote an old primary themselves.
             let Some(own) = own.filter(|_| self.address.target.endpoint().is_some()) else {
                 return Reached::Nothing;
@@ -376,10 +383,16 @@ impl Node for RedisNode {
             let (mut options, attempt) = (self.options.clone(), self.query_attempt());
             // C9: the promise is about another server.
             options.durable = false;
+            let setting = self.pipeline.evictions.on_data_loss();
             // A name with two addresses may lead to each of them in turn.
             for _ in 0..2 {
                 let connected = attempt
-                    .limit(handshake::connect(&self.address, &options, &attempt))
+                    .limit(handshake::connect(
+                        &self.address,
+                        &options,
+                        setting,
+                        &attempt,
+                    ))
                     .await;
                 let has_reconnected =
                     self.pipeline.member_check.lock().incarnation().as_ref() != Some(&own);

@@ -1,27 +1,29 @@
-//! Rejects operations that are unsafe on a server that can evict locks.
+//! Rejects operations that are unsafe on a server that can evict locks, or lose them unnoticed.
 
 use crate::cluster::nodes::NodeHandle;
 use crate::config::OnDataLoss;
 use crate::error::{Error, NodeCause};
 use crate::proto::membership::topology::Topology;
 use crate::proto::membership::view::View;
+use crate::proto::node::lossy::Lossy;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
-/// Fails if one of `servers` can evict. `operation` completes the sentence "it cannot …".
+/// Fails if one of `servers` can evict, or may. `operation` completes the sentence "it cannot …".
 pub(super) fn refuse_evicting<'a>(
     servers: impl IntoIterator<Item = &'a NodeHandle>,
     operation: &str,
 ) -> Result<(), Error> {
-    let Some(server) = servers.into_iter().find(|it| it.node.can_evict()) else {
-        return Ok(());
-    };
-    let reason = format!(
-        "the server can evict locks, so it cannot {operation}: set maxmemory-policy to noeviction, also in its configuration file"
-    );
-    Err(Error::Node(NodeCause::failed(
-        &server.name,
-        NodeError::new(NodeErrorKind::Unsuitable, reason),
-    )))
+    servers.into_iter().try_for_each(|server| {
+        let reason = match server.node.lossy() {
+            Some(lossy @ Lossy::Opaque) => format!("{lossy}, so it cannot {operation}"),
+            _ if server.node.can_evict() => format!(
+                "the server can evict locks, so it cannot {operation}: set maxmemory-policy to noeviction, also in its configuration file"
+            ),
+            _ => return Ok(()),
+        };
+        let error = NodeError::new(NodeErrorKind::Unsuitable, reason);
+        Err(Error::Node(NodeCause::failed(&server.name, error)))
+    })
 }
 
 /// Rejects a change from `on_data_loss = "continue"` to `"wait"` while a server can evict. Ongoing

@@ -9,6 +9,7 @@ use super::{Change, Moves, Phase, Progress, RebalanceError, Rebalancer, Report, 
 use crate::clock;
 use crate::cluster::control::fan_out::send_all;
 use crate::cluster::control::snapshot::ClusterSnapshot;
+use crate::cluster::lossy::refuse_lossy;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::recovery::bootstrap::{self, BootstrapCaller, Outcome};
 use crate::cluster::recovery::surveyor::Surveyor;
@@ -303,6 +304,7 @@ impl Rebalancer {
         {
             evictions::check_change(&before, &left, remaining)?;
         }
+        refuse_lossy(&left, &[start.goal.topology.on_data_loss()])?;
         Ok(Assessment {
             before,
             start,

@@ -12,6 +12,7 @@ use super::RebalanceError;
 use crate::config::{ConfigError, OnDataLoss, check_duration_range, limits, text_file};
 use crate::proto::escape::for_display;
 use crate::proto::lease::Key;
+use crate::proto::membership::additions::only_adds;
 use crate::proto::membership::topology::{Node, PermitLimit, Topology, TopologyError};
 use crate::proto::membership::view::{DOCUMENT_VERSION, Nonces, View};
 use crate::proto::node::message::ViewId;
@@ -202,8 +203,12 @@ impl Plan {
 
     /// Returns the minimum and maximum duration of the change. The minimum applies if every node
     /// responds, and the maximum if as many nodes are down as the change tolerates. Neither includes
-    /// the wait for a quarantined or sealed member.
+    /// the wait for a quarantined or sealed member. A change that only adds permits or shared leases
+    /// does not wait.
     pub fn duration(&self) -> (Duration, Duration) {
+        if only_adds(&self.from, &self.to) {
+            return (Duration::ZERO, Duration::ZERO);
+        }
         let ttl = self.from.max_ttl().max(self.to.max_ttl());
         let lease = self.from.view_lease().max(self.to.view_lease());
         (with_drift_margin(ttl), with_drift_margin(ttl + lease))
@@ -387,6 +392,9 @@ impl fmt::Display for Plan {
             majority(self.to.nodes.len()),
             self.to.nodes.len()
         )?;
+        if max.is_zero() {
+            return write!(f, "takes      no wait");
+        }
         write!(f, "takes      {min:.1?} to {max:.1?}")
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 
 use crate::cluster::control::snapshot::ClusterSnapshot;
+use crate::cluster::lossy::refuse_lossy;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
 use crate::proto::membership::identity::may_move_to;
@@ -24,6 +25,9 @@ pub(super) async fn obstacles(
     snapshot: &ClusterSnapshot,
     registry: &NodeRegistry,
 ) -> Result<Vec<(String, Obstacle)>, RebalanceError> {
+    let staying = snapshot.answers().map(|(it, _)| it);
+    let staying = staying.filter(|it| to.nodes.iter().any(|node| *node.name == *it.name));
+    refuse_lossy(staying, &[view.on_data_loss(), to.on_data_loss()])?;
     let mut obstacles = unwritable_nodes(view, to, snapshot).await;
     // B7: without this majority, the change could not finish.
     if to.nodes.len() - obstacles.len() < majority(to.nodes.len()) {

@@ -313,6 +313,7 @@ fn with_cohosted(named: &BTreeSet<String>, snapshot: &ClusterSnapshot) -> BTreeS
         status.incarnation.split('/').nth(1)
     }
     let statuses = named.iter().filter_map(|name| snapshot.status(name));
+    let statuses = statuses.filter(|it| !it.is_opaque());
     let servers: BTreeSet<&str> = statuses.filter_map(server).collect();
     let is_stopped = |status: &NodeStatus| server(status).is_some_and(|it| servers.contains(it));
     let cohosted = snapshot.answers().filter(|(_, status)| is_stopped(status));

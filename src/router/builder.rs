@@ -112,7 +112,8 @@ impl RouterBuilder {
     }
 
     /// Sets the number of permits for each semaphore whose key starts with `prefix`. The longest
-    /// matching prefix applies.
+    /// matching prefix applies. An existing cluster keeps its stored limits: use
+    /// [`Router::ensure_permits`] there.
     pub fn permits(mut self, prefix: impl Into<String>, permits: u16) -> Self {
         self.config = self.config.permits(prefix, permits);
         self
@@ -162,8 +163,7 @@ impl RouterBuilder {
     }
 
     /// Enables read locks ([`Acquire::shared`](crate::Acquire::shared)) in a new cluster. An
-    /// existing cluster keeps its stored setting: see the guide's section on [readers and
-    /// writers](crate::guide::locking#readers-and-writers).
+    /// existing cluster keeps its stored setting: use [`Router::ensure_shared_leases`] there.
     pub fn shared_leases(mut self) -> Self {
         self.config.router.shared_leases = true;
         self

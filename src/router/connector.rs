@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use crate::acquire::clean_label;
 use crate::clock;
 use crate::cluster::background::reconciler;
+use crate::cluster::lossy::refuse_lossy;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
 use crate::cluster::registry::NodeRegistry;
@@ -102,6 +103,9 @@ impl Connector {
             members,
         } = connect::establish(known, options, registry).await?;
         let handles = registry.members(&view)?;
+        if !known.is_for_force {
+            refuse_lossy(&handles, &[view.on_data_loss()])?;
+        }
         config_check::check_min_replicas(config, &view)?;
         config_check::report(config, known, &view, &seeds, registry);
         let leases = leases.upgrade().ok_or(Error::Closed)?;

@@ -1,5 +1,6 @@
 //! Other kinds of locks: several keys, shared leases, semaphores and elections.
 
+mod additions;
 pub(crate) mod alike;
 mod election;
 mod many;

@@ -2,6 +2,7 @@
 
 mod compose;
 mod kubernetes;
+mod lossy;
 mod one_server;
 mod redis_cluster;
 mod restarts;

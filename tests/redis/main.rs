@@ -24,6 +24,7 @@ mod guide_code;
 mod hostile;
 mod identity;
 mod interop;
+mod lossy;
 mod migration;
 mod read_storm;
 mod refusals;

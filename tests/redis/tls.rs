@@ -3,17 +3,25 @@
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd,
 };
-use ringlock::{Cause, Error, Init, NodeError, NodeErrorKind, Released, Router, RouterBuilder};
+use ringlock::{
+    Cause, Error, Init, NodeError, NodeErrorKind, OnDataLoss, Released, Router, RouterBuilder,
+};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::DEADLINE_MARGIN;
 use ringlock_test_support::process::{ServerProcess, free_port};
+use ringlock_test_support::service::{ENTERPRISE_SHARDED, Service};
 use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, name, until_ok};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tempfile::TempDir;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
 
 /// An authority, and a directory for its certificates.
 struct Authority {
@@ -473,4 +481,45 @@ async fn the_last_certificates_are_used_while_their_volume_stalls() {
     let (server, port) = authority.server(LOOPBACK, Term::Running);
     let builder = authority.trusted(builder("localhost", &[port]));
     crate::stalled_files::survives(builder, &server, &authority.ca()).await;
+}
+
+#[tokio::test]
+async fn a_service_that_hides_its_identity_works_over_tls() {
+    let authority = Authority::new();
+    let (certificate, key) = authority.sign("server", LOOPBACK, Term::Running);
+    let provider = tokio_rustls::rustls::crypto::ring::default_provider();
+    let config = ServerConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .unwrap();
+    let (certificate, key) = (
+        CertificateDer::from_pem_file(certificate),
+        PrivateKeyDer::from_pem_file(key),
+    );
+    let config = config
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.unwrap()], key.unwrap());
+    let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
+    let (server, _) = RedisServer::start_on_tcp(&[]);
+    let service = Service::start(ENTERPRISE_SHARDED, &server);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, behind) = (listener.local_addr().unwrap(), service.address());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let accepted = acceptor.accept(client);
+            tokio::spawn(async move {
+                let mut plain = tokio::net::TcpStream::connect(behind).await?;
+                tokio::io::copy_bidirectional(&mut accepted.await?, &mut plain).await
+            });
+        }
+    });
+    let connect = || {
+        let builder = Router::builder().node("a", format!("rediss+cluster://{address}?tag=locks"));
+        let builder = builder
+            .on_data_loss(OnDataLoss::Continue)
+            .shared_leases()
+            .permits("api/", 2);
+        authority.trusted(builder).connect()
+    };
+    let (one, other) = (connect().await.unwrap(), connect().await.unwrap());
+    crate::lossy::check_every_kind(&one, &other).await;
 }

@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use crate::lease::EPOCH_LIMIT;
 use crate::membership::configuration::view::View;
-use crate::membership::servers::placeholder::{excluded_at, replaces};
+use crate::membership::servers::identity::is_replaced;
+use crate::membership::servers::placeholder::excluded_at;
 use crate::node::message::{NodeState, NodeStatus, Nonce};
 use crate::quorum::majority;
 
@@ -119,9 +120,8 @@ pub fn vote_outlook<'s>(
         };
         let listed = view.index_of(name).map(|node| view.nonce(node));
         let nonce = status(name).and_then(|status| status.nonce.as_ref());
-        let is_excluded = listed
-            .zip(nonce)
-            .is_some_and(|(listed, nonce)| replaces(listed, nonce));
+        let is_excluded = (view.index_of(name).zip(status(name)))
+            .is_some_and(|(node, status)| is_replaced(view, node, status));
         nonce != listed && !is_excluded && (is_any_left || served.epoch >= view.id().epoch)
     };
     if let Some(name) = names().find(is_foreign) {

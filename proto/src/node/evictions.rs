@@ -24,7 +24,7 @@ pub enum EvictionScope {
     Nothing,
     /// Keys with an expiry. Locks have one, and ringlock's own state does not.
     ExpiringKeys,
-    /// Any key, including fence counters. Such a server is refused.
+    /// Any key, including fence counters. Such a server is [lossy](crate::node::lossy).
     AllKeys,
 }
 

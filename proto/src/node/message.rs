@@ -479,6 +479,9 @@ pub enum NodeState {
     Serving(ViewId),
 }
 
+/// The `run_id` that stands for every opaque server in its incarnation (A5).
+pub const OPAQUE_RUN_ID: &str = "opaque";
+
 impl NodeStatus {
     /// Returns the view that the node serves, if its data is intact.
     pub fn served(&self) -> Option<ViewId> {
@@ -486,6 +489,18 @@ impl NodeStatus {
             NodeState::Serving(view) => Some(view),
             NodeState::Absent | NodeState::Quarantined => None,
         }
+    }
+
+    /// Returns true if the server hides its identity (A5).
+    pub fn is_opaque(&self) -> bool {
+        self.incarnation.starts_with(OPAQUE_RUN_ID)
+    }
+
+    /// Returns true if one server has sent both statuses, as far as they show (C10).
+    pub fn is_from_same_server(&self, other: &Self) -> bool {
+        // A5: all opaque servers have the same incarnation, so only their state tells them apart.
+        self.incarnation == other.incarnation
+            && (!self.is_opaque() || self.nonce.is_some() && self.nonce == other.nonce)
     }
 
     /// Returns the node's lifecycle state (O8).

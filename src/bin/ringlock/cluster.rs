@@ -23,7 +23,7 @@ use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::{Incarnation, NodeState, NodeStatus};
 use ringlock::proto::node::timer_table::Ages;
-use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, ViewId};
+use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, OnDataLoss, ViewId};
 use serde::Serialize;
 
 pub(crate) use self::advice::Advice;
@@ -157,6 +157,9 @@ impl Cluster {
             server_reports,
             elsewhere: Vec::new(),
         };
+        if let Some(setting) = snapshot.view.as_ref().map(View::on_data_loss) {
+            snapshot.set_on_data_loss(setting);
+        }
         let unasked = match &snapshot.view {
             None => snapshot.stored_members_elsewhere(),
             Some(view) => snapshot.misaddressed_members(view),
@@ -204,7 +207,7 @@ async fn inspect_all(nodes: &[Node]) -> Vec<ServerReport<'_>> {
 
 async fn inspect(server: &Server) -> Result<Inspection<'_>, NodeError> {
     let mut inspector = server.open().await?;
-    let facts = inspector.facts().await?;
+    let mut facts = inspector.facts().await?;
     let (status, document) = inspector.status(&facts).await?;
     let (served_for, quarantined_for) = match status.standing() {
         NodeState::Serving(_) => (inspector.served_for().await?, None),
@@ -212,6 +215,9 @@ async fn inspect(server: &Server) -> Result<Inspection<'_>, NodeError> {
         NodeState::Absent => (None, None),
     };
     let document = Document::parse(document.as_deref());
+    if let Document::View(view) = &document {
+        facts.set_on_data_loss(view.on_data_loss());
+    }
     let timers = match &document {
         Document::View(view) if view.topology().failover() => inspector.timers(&status).await?,
         _ => Ages::new(),
@@ -276,9 +282,10 @@ impl<'a> ServerReport<'a> {
     }
 
     /// Returns the node's incarnation, which differs between two Redis Cluster hash tags even on
-    /// the same server.
+    /// the same server. The nonce stands in for that of an opaque server.
     fn incarnation(&self) -> Option<Incarnation> {
-        self.seen.as_ref().ok()?.facts.incarnation().ok()
+        let seen = self.seen.as_ref().ok()?;
+        seen.facts.incarnation().ok().or(seen.status.nonce.clone())
     }
 }
 
@@ -379,6 +386,13 @@ impl ClusterSnapshot<'_> {
         let mut server_reports = self.server_reports.iter();
         let server_report = server_reports.find(|server_report| server_report.name == name)?;
         server_report.seen.as_ref().ok().map(|seen| &seen.status)
+    }
+
+    /// Judges every server by the cluster's `setting`, even one that has not stored it.
+    pub(crate) fn set_on_data_loss(&mut self, setting: OnDataLoss) {
+        for seen in self.server_reports.iter_mut().flat_map(|it| &mut it.seen) {
+            seen.facts.set_on_data_loss(setting);
+        }
     }
 
     /// Returns an earlier node in the list that is the same server.

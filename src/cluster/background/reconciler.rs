@@ -2,8 +2,10 @@
 //! *view*, the cluster's membership document, versioned by its epoch.
 //!
 //! The task follows the cluster to newer views, sends the view to lagging nodes, readmits nodes
-//! that lost their data, fails dead nodes over, and starts a new epoch before the fence counters run
-//! out. There is no leader: every router does this work, and a Paxos vote among the nodes resolves
+//! that lost their data, fails dead nodes over, adds the settings that the program has asked for, and
+//! starts a new epoch before the fence counters run out.
+//!
+//! There is no leader: every router does this work, and a Paxos vote among the nodes resolves
 //! conflicting proposals. Labels such as M2 refer to the rules in `docs/PROTOCOL.md`.
 //!
 //! # When the task polls
@@ -43,8 +45,9 @@
 //! - The router's epoch never decreases (G10). [`Membership`] enforces this, because the rebalancer
 //!   switches views too.
 //! - The task sends a view to the nodes only after a vote or a bootstrap has produced it (N12).
-//! - The task never starts or completes a topology change on its own. It can only roll one back, or
-//!   finish another proposer's vote (V2). A failover changes only which members are out.
+//! - The task never starts or completes an operator's change. It can only roll one back, or finish
+//!   another proposer's vote (V2). A failover changes only which members are out, and an addition only
+//!   allows more (P11).
 //! - At most one check and one bootstrap run at a time.
 //! - A newer view is published before the callers that wait for the check are woken.
 //! - No strong reference to [`Membership`] is held across an `await`, so dropping the router aborts
@@ -260,7 +263,9 @@ impl Reconciler {
         let is_healthy = self.refresh.exhausted_epoch() != view_nodes.view.id().epoch
             && clock::now() < due
             && !failover::is_active(&view_nodes.view)
-            && view_nodes.returning.lock().is_empty();
+            && view_nodes.returning.lock().is_empty()
+            // A6: only STATUS reads all of the state, which a cache would otherwise evict as unused.
+            && view_nodes.handles().iter().all(|it| it.node.lossy().is_none());
         if is_healthy {
             let handles = view_nodes.handles().iter();
             handles.for_each(|handle| handle.meter.serves());
@@ -299,6 +304,10 @@ impl Reconciler {
 
     fn view_nodes(&self) -> Option<Arc<ViewNodes>> {
         Some(self.membership.upgrade()?.current())
+    }
+
+    fn with_additions(&self, view: &View) -> Option<View> {
+        self.membership.upgrade()?.with_additions(view)
     }
 
     /// Runs one check.
@@ -423,7 +432,7 @@ impl Reconciler {
     /// router must reject the view's key prefix (C12) or `on_data_loss` setting (A3).
     fn follow(&self, view: View) -> Result<NextStep, Error> {
         let handles = self.registry.members(&view)?;
-        let has_more = driver::begins_wait(&view);
+        let has_more = driver::begins_wait(&view) || self.with_additions(&view).is_some();
         Ok(NextStep {
             has_more,
             due: (has_more || view.topology().failover()).then(clock::now),
@@ -506,6 +515,11 @@ impl Reconciler {
         for (node, error) in stepped.failed.drain(..) {
             view_nodes.record_refusal(node, error);
         }
+        if let Some(Action::Done | Action::Wait { .. } | Action::Blocked(_)) = stepped.next
+            && let Some(view) = self.with_additions(&view_nodes.view)
+        {
+            stepped.next = Some(Action::Propose(Box::new(view)));
+        }
         // Another router may have made the proposal. Reset the timer, or the next proposal would
         // find it expired and skip its jitter.
         if !matches!(stepped.next, Some(Action::Propose(_))) {
@@ -577,8 +591,8 @@ impl Reconciler {
         self.propose(&other, raised).await
     }
 
-    /// Runs a vote on a view with an unchanged topology, which excludes, readmits or fails over
-    /// nodes, or only raises the epoch.
+    /// Runs a vote on a view with the same members. It excludes, readmits or fails over nodes, has
+    /// additions, or only raises the epoch.
     async fn propose(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
         let before = &view_nodes.view;
         match proposer::decide(before, view_nodes.handles(), &view).await? {

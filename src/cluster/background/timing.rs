@@ -27,7 +27,7 @@ pub(crate) const MAX_BACKOFF_EXPONENT: u32 = 5;
 pub(crate) const MAX_PROPOSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// The maximum delay before an urgent proposal: readmitting a sealed node, excluding a node that
-/// lost its data (which starts its wait), or any proposal with `on_data_loss = "continue"`.
+/// lost its data (which starts its wait), an addition, or any proposal with `on_data_loss = "continue"`.
 pub(crate) const MAX_URGENT_PROPOSAL_DELAY: Duration = Duration::from_millis(50);
 
 /// A timer that delays a proposal by a random time.
@@ -58,7 +58,12 @@ pub(crate) fn proposal_jitter(view: &View, next: &View) -> Duration {
         let (before, after) = (view.nonce(node), after.map(|after| next.nonce(after)));
         after.is_some_and(|after| after != before && same_lineage(after, before))
     };
-    if !waits_after_loss(view) || is_exclusion(next) || (0..view.len()).any(is_sealed) {
+    let is_addition = view.next().is_none() && view.topology() != next.topology();
+    if !waits_after_loss(view)
+        || is_exclusion(next)
+        || is_addition
+        || (0..view.len()).any(is_sealed)
+    {
         MAX_URGENT_PROPOSAL_DELAY
     } else if view.is_automatic_change() != next.is_automatic_change() {
         // Two such delays add to the pause of a dead node's keys.

@@ -59,7 +59,7 @@ pub(crate) async fn observe(
         let is_ambiguous = |own: &NodeStatus| {
             let same = snapshot
                 .answers()
-                .filter(|(_, it)| it.incarnation == own.incarnation);
+                .filter(|(_, it)| it.is_from_same_server(own));
             own.standing() == NodeState::Quarantined && same.count() > 1
         };
         transition.on_status(now, &handle.name, status.filter(|it| !is_ambiguous(it)));
@@ -158,10 +158,12 @@ pub(crate) fn log(view: &View, next: &Action) {
     }
 }
 
-/// Logs a vote that has kept the topology of `before`.
+/// Logs a vote that has kept the members of `before`.
 pub(crate) fn log_decided(before: &View, view: &View) {
-    if view.is_automatic_change() != before.is_automatic_change() {
-        // Every router logs a failover when it switches views.
+    if view.is_automatic_change() != before.is_automatic_change()
+        || view.topology() != before.topology()
+    {
+        // Every router logs a failover or an addition when it switches views.
     } else if view.nonces() == before.nonces() {
         events::epoch_renewed(view.id());
     } else if is_exclusion(view) {

@@ -26,6 +26,7 @@ use crate::proto::membership::identity::{
 };
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
+use crate::proto::node::lossy::Lossy;
 use crate::proto::node::message::{
     NodeError, NodeErrorKind, NodeState, NodeStatus, Reply, Request, ViewId,
 };
@@ -237,6 +238,10 @@ impl Node for AliasedNode {
 
     fn can_evict(&self) -> bool {
         self.current().can_evict()
+    }
+
+    fn lossy(&self) -> Option<Lossy> {
+        self.current().lossy()
     }
 
     fn remembers<'a>(

@@ -99,7 +99,8 @@ pub(crate) async fn run(
         now,
         takeover_delay,
         proposer,
-    );
+    )
+    .with_lossy_server(servers.iter().any(|it| it.node.lossy().is_some()));
     // Reuse the caller's fresh statuses. No view is sent before a later poll that also reads each
     // server's history.
     bootstrap.observe(now, now, clock::wall(), first_reports);

@@ -122,11 +122,16 @@ impl<'a> Fields<'a> {
         let mut fields = Vec::new();
         for field in query.split('&').filter(|field| !field.is_empty()) {
             let (name, value) = field.split_once('=').unwrap_or((field, ""));
+            if name == "on_data_loss" {
+                return Err("has a cluster-wide setting: write on_data_loss under [router] or in the builder; only a URL that is given in place of a configuration may end in ?on_data_loss=continue".into());
+            }
             if name
                 .replace(['_', '-'], "")
                 .eq_ignore_ascii_case("ondataloss")
             {
-                return Err("has a cluster-wide setting: write on_data_loss under [router] or in the builder; only a URL that is given in place of a configuration may end in ?on_data_loss=continue".into());
+                return Err(format!(
+                    "has the misspelled parameter {name}: write on_data_loss"
+                ));
             }
             if is_ignorable(name) {
                 continue;

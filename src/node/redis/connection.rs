@@ -12,6 +12,7 @@ pub(crate) mod handshake;
 pub(crate) mod locators;
 mod login;
 mod lookup;
+pub(crate) mod required_commands;
 mod reread;
 pub(crate) mod sentinel;
 pub(crate) mod server_info;

@@ -27,6 +27,7 @@ use crate::node::redis::resp::parser::{
 };
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::{Holder, Key};
+use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::node::message::{Answer, Ballot, NodeStatus, ViewId};
 
 pub(crate) mod groups;
@@ -183,12 +184,11 @@ pub(crate) fn facts(bytes: &mut Bytes<'_>) {
     identity.parse_section(said);
     identity.parse_section(said);
     let checks = [
-        identity.check(),
+        identity.check(OnDataLoss::Continue),
         identity.check_version(),
         identity.check_mode(),
         identity.check_role(),
-        identity.check_eviction(),
-        identity.incarnation().map(drop),
+        identity.check_eviction(OnDataLoss::Wait),
     ];
     checks
         .into_iter()

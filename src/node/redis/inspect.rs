@@ -14,6 +14,7 @@ use crate::config::node_url::Endpoint;
 use crate::node::redis::codec::decode;
 use crate::node::redis::codec::key_replies::lease_remaining;
 use crate::node::redis::codec::scripts::Script;
+use crate::node::redis::codec::stamp::stored_setting;
 use crate::node::redis::connection::address::ConnectTarget;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::data_age::StoredTime;
@@ -24,6 +25,7 @@ use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::escape::for_display;
 use crate::proto::lease::{Holder, Key, RecallId, Token};
 use crate::proto::membership::data_loss::OnDataLoss;
+use crate::proto::node::lossy::has_lost_counter;
 use crate::proto::node::message::{
     FenceCounterId, NodeError, NodeErrorKind, NodeStatus, Reply, ViewId,
 };
@@ -102,9 +104,11 @@ impl Inspector<'_> {
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
     pub async fn facts(&mut self) -> Result<Facts, NodeError> {
-        let identity = self
-            .with(async |exchange| exchange.identify().await)
-            .await?;
+        let identified = self.with(async |exchange| exchange.identify().await);
+        let identity = match identified.await {
+            Ok(identity) => identity,
+            Err(error) => return Err(self.server.explain_hang_up(error).await),
+        };
         let (mut round_trip, mut clock_ahead_us) = (Duration::MAX, 0);
         for _ in 0..CLOCK_READINGS {
             let (before, sent_at) = (clock::wall(), clock::now());
@@ -126,6 +130,7 @@ impl Inspector<'_> {
             round_trip,
             clock_ahead_us,
             dbsize: keys_in(self.server.database(), &keyspace),
+            on_data_loss: self.server.on_data_loss,
         })
     }
 
@@ -140,7 +145,7 @@ impl Inspector<'_> {
         &mut self,
         facts: &Facts,
     ) -> Result<(NodeStatus, Option<Arc<str>>), NodeError> {
-        let incarnation = facts.incarnation()?;
+        let incarnation = facts.identity.incarnation().into();
         let (id, member) = (self.server.state("id"), self.server.state("m"));
         let write = |out: &mut Vec<u8>| {
             command(out, &[b"GET", &id]);
@@ -174,6 +179,15 @@ impl Inspector<'_> {
                 .await
         })
         .await?;
+        // A6: so does a lost fence counter, as in STATUS.
+        let setting = document.as_deref().map(|it| stored_setting(it.as_bytes()));
+        let lossy = (facts.identity.lossy()).filter(|_| setting == Some(OnDataLoss::Continue));
+        if let Some(view) = status.served().filter(|_| lossy.is_some())
+            && let Some(counters) = self.counters(view, &[FenceCounterId::SINGLE]).await?
+            && counters.iter().any(|&it| has_lost_counter(lossy, it))
+        {
+            status.stamped = None;
+        }
         Ok((status, document))
     }
 
@@ -381,6 +395,24 @@ impl Inspector<'_> {
         let names = ["try!id", "try!m", "try!c"].map(|name| self.server.state(name));
         let failure = self.with(async |exchange| exchange.trial_failure(&names).await);
         failure.await?.map_or(Ok(()), Err)
+    }
+
+    /// Tests what a server that hides its identity may do differently from Redis: whether scripts can
+    /// read its clock, and whether `SET NX` respects readers. Uses a scratch key.
+    #[doc(hidden)]
+    pub async fn check_behavior(&mut self) -> Result<(), NodeError> {
+        let key = self.server.state("try!id");
+        let overwrites = self.with(async |exchange| {
+            if let Err(error) = exchange.check_time_in_scripts(&key).await {
+                return Ok(Err(error));
+            }
+            exchange.overwrites_readers(&key).await.map(Ok)
+        });
+        if overwrites.await?? {
+            let message = "SET NX overwrites a key of another type, so a writer could get a key that readers hold";
+            return Err(NodeError::new(NodeErrorKind::Unsuitable, message));
+        }
+        Ok(())
     }
 
     /// Returns the reason that the server currently rejects writes, without writing anything.

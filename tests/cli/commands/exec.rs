@@ -365,6 +365,8 @@ fn exec_ends_its_command_when_the_lock_is_lost() {
         "{json}"
     );
     assert_eq!(run.error()["exit_code"], 7);
+    let is_explained = run.stderr.contains("which is 100ms") && run.stderr.contains("--max-hold");
+    assert!(is_explained, "{run:?}");
 }
 
 #[test]

@@ -104,3 +104,20 @@ fn a_duration_without_a_clear_unit_is_refused_everywhere() {
         assert!(run.code == 2 && run.stderr.contains(advice), "{run:?}");
     }
 }
+
+#[test]
+fn a_prefix_that_ends_in_a_star_gets_a_warning() {
+    let testbed = Testbed::new(1, 1);
+    let rules =
+        "[[override]]\nprefix = 'a/*'\nreplicas = 1\n[[retain]]\nprefix = 'b/*'\ntime = '1s'";
+    testbed.configure(&testbed.urls(), 1, rules);
+    testbed.init();
+    let (doctor, _) = testbed.both(&["doctor"], 0);
+    let plan = testbed.run(&["plan", "permits", "c/*", "2"]);
+    for (text, prefix) in [(&doctor, "a/*"), (&doctor, "b/*"), (&plan.stderr, "c/*")] {
+        assert!(
+            text.contains(&format!("\"{prefix}\" matches only")),
+            "{text}"
+        );
+    }
+}

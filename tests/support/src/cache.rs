@@ -21,6 +21,9 @@ pub const VOLATILE: [&str; 6] = [
     "volatile-lru",
 ];
 
+/// The arguments of a server that can evict any key.
+pub const ALL_KEYS: [&str; 4] = ["--maxmemory", LIMIT, "--maxmemory-policy", "allkeys-lru"];
+
 /// Makes the server evict every key with an expiry, and at least one key.
 pub fn evict_all(client: &mut Connection) {
     let evicted = |client: &mut Connection| {

@@ -20,6 +20,7 @@ mod polling;
 mod redis_cluster;
 pub mod sentinel;
 pub mod server;
+pub mod service;
 pub mod shim;
 mod stalled_file;
 mod users;

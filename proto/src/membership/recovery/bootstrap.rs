@@ -66,7 +66,7 @@ pub enum Step {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StopReason {
     /// Since the bootstrap began, a server has adopted a view, or may have stored a later one
-    /// than this process knows.
+    /// than this process knows. Or two of the servers have turned out to be one.
     Superseded,
     /// The server at this index belongs to a cluster with nodes that the goal does not name.
     LargerCluster(usize),
@@ -99,6 +99,8 @@ pub struct Bootstrap {
     /// The latest reading of a former primary: when it was received, and for how long the
     /// server had certainly granted nothing.
     former_primary_idle: Option<(Instant, Duration)>,
+    /// Whether one of the servers is lossy, so that no cluster on them waits after a data loss (A4).
+    has_lossy_server: bool,
     stopped: Option<StopReason>,
 }
 
@@ -133,6 +135,7 @@ impl Bootstrap {
             ballot: Ballot { round: 1, proposer },
             joining: Vec::new(),
             former_primary_idle: None,
+            has_lossy_server: false,
             stopped: None,
         };
         bootstrap.merge_records();
@@ -141,6 +144,13 @@ impl Bootstrap {
             bootstrap.restart_wait();
         }
         bootstrap
+    }
+
+    /// Records whether one of the servers is [lossy](crate::node::lossy).
+    #[must_use]
+    pub fn with_lossy_server(mut self, has_one: bool) -> Self {
+        self.has_lossy_server = has_one;
+        self
     }
 
     /// Discards the time waited so far, for every process: a server outside this bootstrap may
@@ -217,6 +227,22 @@ impl Bootstrap {
                 self.stopped = Some(StopReason::Superseded);
             }
             server.observe(now, report, self.clock_epoch.0);
+        }
+        // C10: two addresses of an opaque server show as such only once it has a nonce.
+        let opaque = self
+            .servers
+            .iter()
+            .map(|it| &it.status)
+            .filter(|it| it.is_opaque());
+        let has_twin = |own| {
+            opaque
+                .clone()
+                .filter(|it| it.is_from_same_server(own))
+                .count()
+                > 1
+        };
+        if opaque.clone().any(has_twin) {
+            self.stopped = Some(StopReason::Superseded);
         }
         (self.observed_at, self.is_outdated) = (asked_at, false);
         self.merge_records();
@@ -411,7 +437,8 @@ impl Bootstrap {
         // T3: without the view of that epoch, its other members are unknown.
         let has_peers = served > required.epoch || required.members > 1;
         required.epoch = required.epoch.max(served);
-        if own.epoch == 0 && required.epoch > 0 && has_peers {
+        // A6: a cache may have evicted the view's document, and kept its ID.
+        if own.epoch == 0 && required.epoch > 0 && has_peers && !self.has_lossy_server {
             let topology = &self.goal.topology;
             required.wait = (required.wait).max(topology.max_ttl() + topology.view_lease());
         }

@@ -45,7 +45,7 @@ pub(crate) fn may_have_lost_locks<'s>(
     status: &NodeStatus,
     mut included: impl Iterator<Item = &'s NodeStatus>,
 ) -> bool {
-    let is_same = |other: &NodeStatus| other.incarnation == status.incarnation;
+    let is_same = |other: &NodeStatus| other.is_from_same_server(status);
     status.served().is_none() && !included.any(is_same)
 }
 

@@ -31,6 +31,16 @@ pub fn identifies(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
         || QuarantineRecord::from_status(status).is_some_and(|it| is_current(view, node, it))
 }
 
+/// Returns true if the server at the address of `node` serves under a nonce that `view` has replaced: it
+/// was excluded, or it is opaque and has gone back to an old copy of its data (A5).
+pub(crate) fn is_replaced(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
+    let (listed, Some(nonce)) = (view.nonce(node), &status.nonce) else {
+        return false;
+    };
+    let is_behind = status.served().is_some_and(|it| it.epoch < view.id().epoch);
+    replaces(listed, nonce) || status.is_opaque() && is_behind && nonce != listed
+}
+
 /// Returns true if `record` was written for `node` as `view` or a later view has it. An earlier
 /// node of that name may have been removed since.
 fn is_current(view: &View, node: NodeIndex, record: QuarantineRecord) -> bool {
@@ -89,7 +99,7 @@ pub fn may_move_to(
 /// Returns true if there are two replies, and one server has sent both.
 pub fn are_from_one_server(one: Option<&NodeStatus>, other: Option<&NodeStatus>) -> bool {
     one.zip(other)
-        .is_some_and(|(one, other)| one.incarnation == other.incarnation)
+        .is_some_and(|(one, other)| one.is_from_same_server(other))
 }
 
 /// Returns the member of `view` at `address`, if there is exactly one.

@@ -20,8 +20,8 @@ pub enum NodeErrorKind {
     NotReady,
     /// The server refused the credentials or a command.
     Denied,
-    /// The server must not hold locks: it is a replica, may evict keys that have no expiry, is a
-    /// cluster member, or is too old.
+    /// The server must not hold locks: it is a replica, is a cluster member, is too old, or lacks a
+    /// command. Or it can lose data unnoticed, and the cluster has `on_data_loss = "wait"`.
     Unsuitable,
     /// The server may have lost entries since it was admitted, on a connection
     /// that stayed open: it was a replica for a time, or evicted keys. It is

@@ -5,6 +5,7 @@ pub(crate) mod data_loss;
 mod failover;
 pub(crate) mod key_sharing;
 mod node_list;
+pub(crate) mod prefixes;
 pub(crate) mod spread;
 mod views;
 
@@ -92,6 +93,9 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
             );
             failover::check(&mut snapshot, report).await;
             key_sharing::check(&setup.config, &snapshot, report);
+            let topology = snapshot.view.as_ref().map(|it| it.target().clone());
+            let topology = topology.unwrap_or_else(|| setup.config.layout());
+            prefixes::check(&setup.given, &topology, report);
             let Some(view) = &snapshot.view else {
                 return spread::check(&setup.config.layout(), report);
             };

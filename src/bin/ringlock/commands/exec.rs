@@ -17,7 +17,7 @@ use std::time::Duration;
 use clap::Args;
 use held::Held;
 use job::{End, Supervisor, has_terminal};
-use ringlock::{Config, Error, Init, Released, Router, parse_duration};
+use ringlock::{Config, Error, Init, Loss, Released, Router, parse_duration};
 use rustix::process::Signal;
 use serde::Serialize;
 pub(crate) use signals::signal_by_name;
@@ -30,7 +30,7 @@ use crate::init_policy;
 use crate::key_text::KeyText;
 use crate::output::{Exit, Failure, Output, printable};
 
-/// Run a command while holding a lock, which is renewed until the command exits.
+/// Run a command while holding a lock, which is renewed for up to --max-hold (default 1h).
 ///
 /// The command receives the fencing token in RINGLOCK_FENCE and the key in RINGLOCK_KEY. With
 /// --permits, it holds a semaphore permit instead of a lock, and receives the permit number in
@@ -103,7 +103,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
 
-    /// The maximum hold time, after which the lock counts as lost. The default is router.max_hold.
+    /// The maximum hold time, after which the lock counts as lost and the command is stopped. The
+    /// default is router.max_hold, which is 1h unless you have set it.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
 
@@ -235,6 +236,7 @@ async fn attempt(
         config.router.init = Init::Wait;
     }
     let wait = options.nonblock.then_some(Duration::ZERO).or(options.wait);
+    let max_hold = options.max_hold.unwrap_or(config.router.max_hold);
     // The process exits with its command, so there is no later caller to retain the lease for.
     config.router.retain = Duration::ZERO;
     config.retain.clear();
@@ -266,7 +268,7 @@ async fn attempt(
         return match shut_down(router, turn, &mut signals).await? {
             RoundOutcome::Signalled(signal) => Ok(ExitCode::from(killed_by(signal.as_raw()))),
             RoundOutcome::Over { granted, end, lost } => {
-                report(options, granted, end, lost, output)
+                report(options, granted, end, lost, max_hold, output)
             }
         };
     }
@@ -342,6 +344,7 @@ fn report(
     (fence, slot): (u64, Option<u16>),
     end: End,
     lost: Option<String>,
+    max_hold: Duration,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let (code, signal) = match end {
@@ -372,6 +375,14 @@ fn report(
                 "the lock on {} was lost while the command ran: {lost}",
                 ended.key
             );
+            if *lost == Loss::MaxHold.to_string() {
+                let message = format!(
+                    "{message}, which is {}",
+                    humantime::format_duration(max_hold)
+                );
+                let next = "check the command's last writes, and give it more time with --max-hold";
+                return Err(Failure::new(Exit::LockLost, message).next(next));
+            }
             let next = "check the command's last writes; a resource that checks fencing tokens rejects them only after it has seen a newer token";
             Err(Failure::new(Exit::LockLost, message).next(next))
         }

@@ -19,6 +19,7 @@ use crate::change_run::DURABLE_ADVICE;
 use crate::checklist::CheckStatus;
 use crate::cluster::{Cluster, key_prefix};
 use crate::commands::doctor::key_sharing;
+use crate::commands::doctor::prefixes;
 use crate::commands::doctor::spread;
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::connect;
@@ -146,6 +147,7 @@ pub(crate) async fn run(
         .await?;
     spread::check(&plan.to, &mut findings);
     key_sharing::check_topology(&config, &plan.to, &mut findings);
+    prefixes::check(&Config::default(), &plan.to, &mut findings);
     preflight::check_members(&members, &plan, &mut findings);
     let order = safe_order(&config, &plan, other_logins);
     check_durations(config, source.is_file(), &plan)?;

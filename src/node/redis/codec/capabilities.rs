@@ -2,6 +2,7 @@
 //! encoded.
 
 use crate::node::redis::codec::scripts::Scripts;
+use crate::proto::node::lossy::Lossy;
 
 /// The optional commands that a connection may use.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,4 +47,13 @@ pub(crate) struct Dialect {
     pub(crate) incarnation: Vec<u8>,
     /// See `RedisOptions::literal`.
     pub(crate) literal: bool,
+    /// Why the server can lose ringlock's state unnoticed, if it can (A4).
+    pub(crate) lossy: Option<Lossy>,
+}
+
+impl Dialect {
+    /// Returns false for an opaque server: it shows no identity, and its clock may be a proxy's (A5).
+    pub(crate) fn is_monitored(&self) -> bool {
+        self.lossy != Some(Lossy::Opaque)
+    }
 }

@@ -12,6 +12,7 @@ use crate::node::redis::resp::encoder::{
 };
 use crate::proto::lease::{Key, MAX_PERMITS, Token, Ttl};
 use crate::proto::membership::seal::seal_ballot;
+use crate::proto::node::lossy::COUNTER_BASE;
 use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
 use crate::proto::node::verification::SHARED_TTL;
 
@@ -247,11 +248,15 @@ impl Dialect {
     pub(crate) fn control(&self, request: &Request, reply_mark: u32, out: &mut Vec<u8>) {
         let incarnation = stamp::text(&self.incarnation);
         let (id, member, counters) = (&self.id, &self.member, &self.counters);
+        let counter_base = self.lossy.map(|_| COUNTER_BASE.to_string());
         let mut call = |script, keys: &[&[u8]], arguments: &[&[u8]]| {
             self.call(script, keys, arguments, reply_mark, out);
         };
         match request {
-            Request::Status => call(Script::Status, &[id, member], &[]),
+            Request::Status => match &counter_base {
+                Some(base) => call(Script::Status, &[id, member, counters], &[base.as_bytes()]),
+                None => call(Script::Status, &[id, member], &[]),
+            },
             Request::Document => command(out, &[b"HGET", member, b"doc"]),
             Request::PriorState => call(Script::PriorState, &[id, member], &[incarnation]),
             Request::Timers { view, update } => {
@@ -292,13 +297,14 @@ impl Dialect {
                 nonce,
             } => {
                 let (epoch, view) = (view.epoch.to_string(), view.to_string());
-                let arguments = [
+                let mut arguments = vec![
                     epoch.as_bytes(),
                     view.as_bytes(),
                     document.as_bytes(),
                     nonce.as_bytes(),
                     incarnation,
                 ];
+                arguments.extend(counter_base.as_deref().map(str::as_bytes));
                 call(Script::Adopt, &[id, member, counters], &arguments);
             }
             Request::Restamp { expected } => {

@@ -105,7 +105,8 @@ impl AllowedEvictions {
     }
 }
 
-fn stored_setting(document: &[u8]) -> OnDataLoss {
+/// Returns the setting of the view with this `document`.
+pub(crate) fn stored_setting(document: &[u8]) -> OnDataLoss {
     let view = str::from_utf8(document)
         .ok()
         .and_then(|it| stored_view(it).ok());

@@ -22,7 +22,7 @@
 use std::time::Duration;
 
 use crate::clock;
-use crate::node::redis::resp::error_reply::unexpected;
+use crate::node::redis::resp::error_reply::required;
 use crate::node::redis::resp::parser::{Replies, read_text};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::time::{Instant, server_drift, with_drift_margin};
@@ -214,7 +214,7 @@ pub(crate) fn time(reply: &[u8]) -> Result<Duration, NodeError> {
         let seconds = Duration::from_secs(read_text(values.bulk()?)?);
         seconds.checked_add(Duration::from_micros(read_text(values.bulk()?)?))
     };
-    read().ok_or_else(|| unexpected(Replies::new(reply).next(), "TIME"))
+    read().ok_or_else(|| required(Replies::new(reply).next(), "TIME"))
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ pub(crate) async fn query(
         let identity = exchange.identify().await.ok()?;
         let count = |out: &mut Vec<u8>| command(out, &[b"INFO", b"commandstats"]);
         let answer = exchange.ask(count, 1).await.ok()?;
-        let is_same = identity.incarnation().ok()? == incarnation;
+        let is_same = !identity.is_opaque() && identity.incarnation() == incarnation;
         match Replies::new(&answer).next() {
             Some(Value::Bulk(counts)) if is_same => from_info(&identity, counts),
             _ => None,
@@ -118,7 +118,7 @@ impl Exchange<'_> {
         stamped: &str,
     ) -> Result<bool, NodeError> {
         let run = |stamp: &str| stamp.split_once('/').map(|(run, _)| run.to_owned());
-        if run(stamped) != run(&identity.incarnation()?) {
+        if run(stamped) != run(&identity.incarnation()) {
             return Ok(false);
         }
         let count = |out: &mut Vec<u8>| command(out, &[b"INFO", b"commandstats"]);

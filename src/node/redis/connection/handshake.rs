@@ -16,11 +16,12 @@ use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::exchange::Exchange;
+use crate::node::redis::connection::required_commands::explain_hang_up;
 use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::connection::stream::Stream;
 use crate::node::redis::options::{Encoding, RedisOptions, permit_names};
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{ErrorReply, unexpected};
+use crate::node::redis::resp::error_reply::{ErrorReply, required};
 use crate::node::redis::resp::parser::{Replies, Value, reply_len};
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::membership::seal::has_lineage;
@@ -68,24 +69,21 @@ struct Survey {
     status: NodeStatus,
 }
 
-/// Connects to `address` and checks the server.
+/// Connects to `address`, and checks the server for a cluster with this `setting`.
 pub(crate) async fn connect(
     address: &Address,
     options: &RedisOptions,
+    setting: OnDataLoss,
     attempt: &Attempt,
 ) -> Result<Connection, NodeError> {
     let mut exchange = Exchange::open(address, attempt).await?;
     attempt.set_step("the server does not identify itself");
     let verified_at = clock::now();
-    let (has_pushes, identity) = exchange.identify_with_pushes().await?;
-    identity.check_loaded()?;
-    if address.is_located() && identity.check_role().is_err() {
-        return Err(NodeError::new(
-            NodeErrorKind::Unreachable,
-            format!("{address} is a replica now: no new primary has been announced yet"),
-        ));
-    }
-    identity.check()?;
+    let (has_pushes, identity) = match exchange.identify_with_pushes().await {
+        Ok(identified) => identified,
+        Err(error) => return Err(explain_hang_up(error, address, attempt).await),
+    };
+    check_server(address, &identity, options.on_data_loss, setting)?;
     let mut dialect = Dialect {
         key_prefix: options.key_prefix.clone().into_bytes(),
         permits: permit_names(&options.namespace),
@@ -95,10 +93,13 @@ pub(crate) async fn connect(
         shared_identity: format!("{}!i", options.namespace).into_bytes(),
         scripts: BUNDLE.scripts.clone(),
         capabilities: Capabilities::default(),
-        incarnation: identity.incarnation()?.into_bytes(),
+        incarnation: identity.incarnation().into_bytes(),
         literal: options.literal,
+        lossy: identity.lossy(),
     };
-    let encoding = options.encoding.unwrap_or(Encoding::Command);
+    // E1 needs separate commands to run in order on one server, which a proxy does not promise.
+    let limit = identity.is_opaque().then_some(Encoding::Script);
+    let encoding = limit.or(options.encoding).unwrap_or(Encoding::Command);
     let Survey {
         capabilities,
         clock,
@@ -144,6 +145,28 @@ pub(crate) async fn connect(
     })
 }
 
+/// Refuses a server that may not hold locks under `setting` (C3), which is the `configured` one until
+/// a view is known.
+fn check_server(
+    address: &Address,
+    identity: &Identity,
+    configured: OnDataLoss,
+    setting: OnDataLoss,
+) -> Result<(), NodeError> {
+    identity.check_loaded()?;
+    if address.is_located() && identity.check_role().is_err_and(|it| it.is_replica()) {
+        return Err(NodeError::new(
+            NodeErrorKind::Unreachable,
+            format!("{address} is a replica now: no new primary has been announced yet"),
+        ));
+    }
+    identity.check(configured)?;
+    match identity.lossy() {
+        Some(lossy) if setting == OnDataLoss::Wait => Err(lossy.refusal()),
+        _ => Ok(()),
+    }
+}
+
 /// Returns true if the server has the nonce of a sealed copy, but may have evicted locks: since
 /// its start, or between the seal and its shutdown, which it cannot show. That nonce would get the
 /// server readmitted without a wait (M8), so it is replaced before any coordinator can read it.
@@ -181,7 +204,7 @@ fn decode_probe(reply: &[u8]) -> Result<Option<Capabilities>, NodeError> {
     match values.next() {
         Some(Value::List(3)) => {}
         Some(Value::Error(line)) if ErrorReply::parse(line).is_unloaded() => return Ok(None),
-        other => return Err(unexpected(other, "an optional command")),
+        other => return Err(required(other, "EVALSHA")),
     }
     let mut may = || values.int() == Some(1);
     Ok(Some(Capabilities {
@@ -233,7 +256,7 @@ impl<'a> Exchange<'a> {
         for script in Script::ALL {
             match values.next() {
                 Some(Value::Bulk(sha)) => scripts.loaded(script, sha),
-                other => return Err(unexpected(other, "SCRIPT LOAD")),
+                other => return Err(required(other, "SCRIPT LOAD")),
             }
         }
         Ok(scripts)
@@ -246,6 +269,9 @@ impl<'a> Exchange<'a> {
         namespace: &str,
         identity: &Identity,
     ) -> Result<Survey, NodeError> {
+        if identity.is_opaque() {
+            self.check_time_in_scripts(&dialect.id).await?;
+        }
         // Probing a freshly started server would waste a round trip, and show in its error counts.
         if (identity.cached_scripts()).is_none_or(|count| count > Script::ALL.len()) {
             let survey = self.survey(dialect, namespace).await?;
@@ -273,7 +299,7 @@ impl<'a> Exchange<'a> {
         let [loaded, probed, time, status] = split_replies(&answers);
         match Replies::new(loaded).next() {
             Some(Value::Bulk(sha)) if sha == dialect.scripts.sha(Script::Status) => {}
-            other => return Err(unexpected(other, "SCRIPT LOAD")),
+            other => return Err(required(other, "SCRIPT LOAD")),
         }
         let capabilities = decode_probe(probed)?;
         let clock = (sent_at, clock_monitor::time(time)?);
@@ -375,6 +401,21 @@ impl Exchange<'_> {
         let write = |out: &mut Vec<u8>| commands.iter().for_each(|parts| command(out, parts));
         let answers = self.ask(write, commands.len()).await?;
         Ok(ErrorReply::first(&answers).map(|error| error.explain()))
+    }
+
+    /// Returns true if `SET NX` replaces a sorted set, so that a writer would get a key beside its
+    /// readers. Uses and deletes the scratch `key`.
+    pub(crate) async fn overwrites_readers(&mut self, key: &[u8]) -> Result<bool, NodeError> {
+        let commands: [&[&[u8]]; 3] = [
+            &[b"ZADD", key, b"0", b"try"],
+            &[b"SET", key, b"try", b"NX", b"PX", b"1000"],
+            &[b"DEL", key],
+        ];
+        let write = |out: &mut Vec<u8>| commands.iter().for_each(|parts| command(out, parts));
+        Ok(self
+            .ask(write, commands.len())
+            .await?
+            .starts_with(b":1\r\n+OK"))
     }
 
     /// Returns the first denial of a lock's commands. They name a key that does not exist, and

@@ -8,14 +8,35 @@ use memchr::memmem;
 use crate::node::redis::codec::stamp;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::{malformed_reply, unexpected};
+use crate::node::redis::resp::error_reply::{malformed_reply, required};
 use crate::node::redis::resp::parser::{Replies, Value, reply_len};
 use crate::proto::escape::for_display;
+use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::node::evictions::EvictionScope;
-use crate::proto::node::message::{NodeError, NodeErrorKind};
+use crate::proto::node::lossy::Lossy;
+use crate::proto::node::message::{NodeError, NodeErrorKind, OPAQUE_RUN_ID};
 
 /// The oldest server version whose commands suffice.
 const OLDEST: (u32, u32) = (6, 2);
+
+/// The oldest version of an opaque server. Only the shared identity check needs a newer one.
+const OLDEST_OPAQUE: (u32, u32) = (6, 0);
+
+/// Servers that pass the other checks in some versions: a field of their INFO, and why they cannot work.
+const INCOMPATIBLE: [(&str, &str); 2] = [
+    (
+        "kvrocks_version",
+        "Kvrocks, whose SET NX can overwrite a read lock",
+    ),
+    (
+        "garnet_version",
+        "Garnet, whose scripts are not atomic by default",
+    ),
+];
+
+/// The remedy for a lossy server.
+const ACCEPT_LOSS: &str =
+    "if that is acceptable, set on_data_loss = \"continue\" (in a URL, ?on_data_loss=continue)";
 
 /// The oldest server version with `SET … NX GET`.
 const OLDEST_WITH_SET_NX_GET: (u32, u32) = (7, 0);
@@ -53,6 +74,8 @@ pub(crate) struct Identity {
     facts: BTreeMap<String, String>,
     /// The tag of the node, where it is a slot of a Redis Cluster.
     tag: Option<String>,
+    /// Whether the whole of INFO was read, and does not identify the data set (A5).
+    is_opaque: bool,
 }
 
 impl Identity {
@@ -92,21 +115,22 @@ impl Identity {
 
     /// Returns the incarnation, which changes whenever the server may have lost entries: with a
     /// restart, a new replication id, or an eviction. Nodes that are slots of one server each have
-    /// their own.
-    pub(crate) fn incarnation(&self) -> Result<String, NodeError> {
+    /// their own. That of an opaque server never changes.
+    pub(crate) fn incarnation(&self) -> String {
+        let tag = self.tag.as_deref().unwrap_or_default();
         match (self.fact("run_id"), self.history()) {
-            (Some(run), Some(history)) => {
-                let tag = self.tag.as_deref().unwrap_or_default();
-                Ok(format!("{run}{tag}/{history}"))
-            }
-            (run, _) => {
-                let field = run.map_or("run_id", |_| "master_replid");
-                let message = format!(
-                    "the server's INFO has no {field}, which ringlock needs to detect a restart or a promoted replica"
-                );
-                Err(NodeError::new(NodeErrorKind::Unsuitable, message))
-            }
+            (Some(run), Some(history)) => format!("{run}{tag}/{history}"),
+            _ => format!("{OPAQUE_RUN_ID}{tag}/0"),
         }
+    }
+
+    pub(crate) fn is_opaque(&self) -> bool {
+        self.is_opaque
+    }
+
+    /// Returns why the server can lose ringlock's state unnoticed, if it can (A4).
+    pub(crate) fn lossy(&self) -> Option<Lossy> {
+        Lossy::classify(!self.is_opaque, self.eviction_scope())
     }
 
     /// Whether the operator's assurance of durability can be true: only a
@@ -116,7 +140,9 @@ impl Identity {
     /// longer reports that it was one; so a server that has replicas is refused too.
     pub(crate) fn check_durable(&self) -> Result<(), &'static str> {
         let replicas = self.fact("connected_slaves").unwrap_or("0");
-        if self.fact("aof_enabled") != Some("1") {
+        if self.is_opaque {
+            Err("it hides its identity")
+        } else if self.fact("aof_enabled") != Some("1") {
             Err("it keeps no append-only file")
         } else if self.evicted_keys() > 0 {
             Err("it has evicted keys")
@@ -157,18 +183,27 @@ impl Identity {
         }
     }
 
-    /// Whether this server may hold locks.
-    pub(crate) fn check(&self) -> Result<(), NodeError> {
+    /// Whether this server may hold locks for a cluster with this `setting`.
+    pub(crate) fn check(&self, setting: OnDataLoss) -> Result<(), NodeError> {
         self.check_version()?;
         self.check_mode()?;
         self.check_role()?;
-        self.check_eviction()
+        self.check_identity(setting)?;
+        self.check_eviction(setting)
     }
 
     pub(crate) fn check_version(&self) -> Result<(), NodeError> {
+        if let Some((_, server)) = INCOMPATIBLE.iter().find(|it| self.fact(it.0).is_some()) {
+            return unsuitable(format!("the server is {server}: use Redis or Valkey"));
+        }
+        let oldest = if self.is_opaque {
+            OLDEST_OPAQUE
+        } else {
+            OLDEST
+        };
         match self.version() {
             None => Err(malformed_reply("INFO")),
-            Some(version) if version < OLDEST => unsuitable(format!(
+            Some(version) if version < oldest => unsuitable(format!(
                 "the server's version is {}.{}; ringlock needs Redis {}.{} or newer",
                 version.0, version.1, OLDEST.0, OLDEST.1
             )),
@@ -185,6 +220,8 @@ impl Identity {
     pub(crate) fn check_mode(&self) -> Result<(), NodeError> {
         match self.mode() {
             Some("standalone") if self.tag.is_none() => Ok(()),
+            // A proxy may hide shards. A tag then keeps the node's keys on one of them.
+            Some("standalone") | None if self.is_opaque => Ok(()),
             Some("cluster") if self.tag.is_some() => Ok(()),
             mode => {
                 let mode = mode.unwrap_or("unknown");
@@ -206,19 +243,34 @@ impl Identity {
     pub(crate) fn check_role(&self) -> Result<(), NodeError> {
         match self.fact("role") {
             Some("master") => Ok(()),
-            _ => Err(NodeError::replica()),
+            Some(_) => Err(NodeError::replica()),
+            None if self.is_opaque => Ok(()),
+            None => missing_field("role"),
         }
     }
 
-    /// Refuses a server that can evict ringlock's own state (C3).
-    pub(crate) fn check_eviction(&self) -> Result<(), NodeError> {
-        if self.eviction_scope() != EvictionScope::AllKeys {
+    /// Refuses an opaque server, unless the cluster continues after a data loss (A4).
+    pub(crate) fn check_identity(&self, setting: OnDataLoss) -> Result<(), NodeError> {
+        if !self.is_opaque || setting == OnDataLoss::Continue {
             return Ok(());
         }
-        let policy = self.fact("maxmemory_policy").unwrap_or("unknown");
+        let field = self.fact("run_id").map_or("run_id", |_| "master_replid");
         unsuitable(format!(
-            "maxmemory-policy is {policy}, which can evict ringlock's metadata: set it to noeviction or volatile-lru, and if the server has evicted keys, restart it with its data (SHUTDOWN SAVE); or use another server"
+            "the server's INFO has no {field}, so a restart or failover could give a key two holders unnoticed: {ACCEPT_LOSS}"
         ))
+    }
+
+    /// Refuses a server that can evict ringlock's own state, unless the cluster continues after a
+    /// data loss (A4).
+    pub(crate) fn check_eviction(&self, setting: OnDataLoss) -> Result<(), NodeError> {
+        match self.fact("maxmemory_policy") {
+            _ if self.lossy() != Some(Lossy::Cache) => Ok(()),
+            None => missing_field("maxmemory_policy"),
+            Some(_) if setting == OnDataLoss::Continue => Ok(()),
+            Some(policy) => unsuitable(format!(
+                "maxmemory-policy is {policy}, which can evict ringlock's metadata and give a key two holders: {ACCEPT_LOSS}; otherwise set it to noeviction or volatile-lru, and if the server has evicted keys, restart it with its data (SHUTDOWN SAVE)"
+            )),
+        }
     }
 
     fn eviction_scope(&self) -> EvictionScope {
@@ -355,9 +407,10 @@ impl Exchange<'_> {
         for _ in SECTIONS {
             match values.next() {
                 Some(Value::Bulk(text)) => identity.parse_section(text),
-                other => return Err(unexpected(other, "INFO")),
+                other => return Err(required(other, "INFO")),
             }
         }
+        identity.is_opaque = identity.fact("run_id").is_none() || identity.history().is_none();
         answers.truncate(len);
         Ok((answers, identity))
     }
@@ -365,6 +418,12 @@ impl Exchange<'_> {
 
 fn unsuitable(advice: String) -> Result<(), NodeError> {
     Err(NodeError::new(NodeErrorKind::Unsuitable, advice))
+}
+
+fn missing_field(name: &str) -> Result<(), NodeError> {
+    unsuitable(format!(
+        "the server's INFO has no {name}, which ringlock needs: use Redis or Valkey"
+    ))
 }
 
 /// The error of a server whose data was replaced, or may have been.

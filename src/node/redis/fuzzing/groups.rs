@@ -36,6 +36,7 @@ pub(crate) fn dialect(config: &RouterConfig) -> Dialect {
         capabilities: Capabilities::default(),
         incarnation: b"run-1/replid-1".to_vec(),
         literal: false,
+        lossy: None,
     }
 }
 

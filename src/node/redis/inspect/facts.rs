@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use crate::node::redis::connection::server_info::Identity;
+use crate::proto::membership::data_loss::OnDataLoss;
+use crate::proto::node::lossy::Lossy;
 use crate::proto::node::message::{Incarnation, NodeError};
 
 /// A server's INFO fields, clock offset, round-trip time and key count.
@@ -12,6 +14,8 @@ pub struct Facts {
     pub(crate) round_trip: Duration,
     pub(crate) clock_ahead_us: i64,
     pub(crate) dbsize: u64,
+    /// The setting that the checks apply.
+    pub(crate) on_data_loss: OnDataLoss,
 }
 
 impl Facts {
@@ -45,7 +49,8 @@ impl Facts {
     /// # Errors
     /// [`Unsuitable`](crate::NodeErrorKind::Unsuitable): the server reports none.
     pub fn incarnation(&self) -> Result<Incarnation, NodeError> {
-        self.identity.incarnation().map(Into::into)
+        self.identity.check_identity(OnDataLoss::Wait)?;
+        Ok(self.identity.incarnation().into())
     }
 
     /// Returns the shortest measured round-trip time.
@@ -69,12 +74,30 @@ impl Facts {
         self.identity.can_evict()
     }
 
-    /// Checks that the server is suitable for storing locks.
+    /// Checks that the server is suitable for storing locks, with the configured `on_data_loss`.
     ///
     /// # Errors
     /// [`Unsuitable`](crate::NodeErrorKind::Unsuitable), with what to change.
     pub fn check(&self) -> Result<(), NodeError> {
-        self.identity.check()
+        self.identity.check(self.on_data_loss)
+    }
+
+    /// Makes the checks apply the cluster's `setting` instead of the configured one.
+    #[doc(hidden)]
+    pub fn set_on_data_loss(&mut self, setting: OnDataLoss) {
+        self.on_data_loss = setting;
+    }
+
+    /// Returns why the server can lose ringlock's state unnoticed, if it can.
+    #[doc(hidden)]
+    pub fn lossy(&self) -> Option<Lossy> {
+        self.identity.lossy()
+    }
+
+    /// Checks that the server shows its identity, or need not. [`checks`](Self::checks) lacks this one.
+    #[doc(hidden)]
+    pub fn check_identity(&self) -> Result<(), NodeError> {
+        self.identity.check_identity(self.on_data_loss)
     }
 
     /// Returns the name and result of each individual suitability check.
@@ -84,7 +107,10 @@ impl Facts {
             ("version", identity.check_version()),
             ("mode", identity.check_mode()),
             ("role", identity.check_role()),
-            ("maxmemory-policy", identity.check_eviction()),
+            (
+                "maxmemory-policy",
+                identity.check_eviction(self.on_data_loss),
+            ),
         ]
     }
 

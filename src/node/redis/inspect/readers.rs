@@ -26,15 +26,17 @@ impl Inspector<'_> {
         let others = others.filter(|(_, found)| matches!(found, Found::NoLock));
         let others: Vec<usize> = others.map(|(index, _)| index).collect();
         // Fetch one extra member, which may be a writer's intent.
-        let last = MAX_READERS.to_string();
+        let first = format!("-{}", MAX_READERS + 1);
         for others in others.chunks(MAX_BATCH_KEYS) {
             let write = |out: &mut Vec<u8>| {
                 command(out, &[b"TIME"]);
                 for &index in others {
                     let name = self.server.name(&keys[index]);
-                    // Latest expiry first, so that expired members cannot crowd out live ones.
-                    let range: [&[u8]; 4] = [b"ZRANGE", &name, b"0", last.as_bytes()];
-                    command(out, &[&range[..], &[b"REV", b"WITHSCORES"]].concat());
+                    // The latest expiries, so that expired members cannot crowd out live ones.
+                    command(
+                        out,
+                        &[b"ZRANGE", &name, first.as_bytes(), b"-1", b"WITHSCORES"],
+                    );
                 }
             };
             let answers = self.ask(write, 1 + others.len()).await?;
@@ -81,6 +83,7 @@ pub(super) fn found(values: &mut Replies<'_>, now: u64) -> Option<Found> {
     }
     let readers = members
         .into_iter()
+        .rev()
         .filter(|&(value, end)| end > now && value != INTENT);
     let entry = |(value, end): (&[u8], u64)| Entry {
         value: value.to_vec(),

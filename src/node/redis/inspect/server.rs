@@ -11,11 +11,13 @@ use crate::config::{Config, ConfigError, NodeConfig, Password, expand_variables}
 use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
+use crate::node::redis::connection::required_commands::explain_hang_up;
 use crate::node::redis::options::{RedisOptions, permit_names};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::proto::lease::Key;
 use crate::proto::membership::cluster_name::DEFAULT_KEY_PREFIX;
+use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
 /// The user and the password for a server.
@@ -70,6 +72,7 @@ pub struct Server {
     ignored_parameters: Vec<String>,
     namespace: String,
     connect_timeout: Duration,
+    pub(super) on_data_loss: OnDataLoss,
 }
 
 impl Server {
@@ -90,6 +93,7 @@ impl Server {
             key_prefix: options.key_prefix.into_bytes(),
             namespace: options.namespace,
             connect_timeout: options.connect_timeout,
+            on_data_loss: options.on_data_loss,
         })
     }
 
@@ -170,6 +174,11 @@ impl Server {
             includes_foreign: false,
             exchange: Some(opened.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))?),
         })
+    }
+
+    /// See [`explain_hang_up`].
+    pub(super) async fn explain_hang_up(&self, error: NodeError) -> NodeError {
+        explain_hang_up(error, &self.address, &Attempt::begin(self.connect_timeout)).await
     }
 
     /// Checks that the server supports RESP3 client tracking. Without it, waiters fall back to

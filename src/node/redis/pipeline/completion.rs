@@ -233,7 +233,7 @@ fn batch(
     let mut actions = decode::Actions::new();
     let mut decoded = decode::decode(&group, replies, &mut actions);
     if decoded.is_ok() && !server.dialect.literal {
-        decoded = count(&group, &actions, &mut completion.count);
+        decoded = count(&group, &actions, server.dialect, &mut completion.count);
     }
     if let Err(error) = decoded {
         let replies = group.requests.into_iter().map(|pending| pending.reply);
@@ -352,6 +352,7 @@ fn served(kind: &GroupKind, actions: &[ReplyAction]) -> Option<Option<ViewId>> {
 fn count(
     group: &CommandGroup,
     actions: &[ReplyAction],
+    dialect: &Dialect,
     count: &mut Count,
 ) -> Result<(), NodeError> {
     for (pending, action) in group.requests.iter().zip(actions) {
@@ -360,7 +361,7 @@ fn count(
                 Reply::Granted { counter } | Reply::Permits { counter, .. },
             ))
             | ReplyAction::Raise(counter) => {
-                count.grow(&pending.request, *counter)?;
+                count.grow(&pending.request, *counter, dialect.lossy)?;
             }
             _ => {}
         }

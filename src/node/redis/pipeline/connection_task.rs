@@ -135,6 +135,7 @@ impl ConnectionTask {
     fn check_evictions(&mut self, connection: &Connection) -> Result<(), NodeError> {
         let (evictions, wait) = (&self.pipeline.evictions, self.pipeline.longest_ttl());
         evictions.set_possible(connection.can_evict);
+        evictions.set_lossy(connection.dialect.lossy);
         let count = connection.evicted_keys;
         let keeps_evicting = self.eviction_history.observe(clock::now(), count, wait);
         if !evictions.need_check_behind() {
@@ -182,7 +183,8 @@ impl ConnectionTask {
         );
         let mut report_at = Some(clock::now() + max_wait);
         let connecting = attempt::hedged(attempt::limit(self.options.connect_timeout), || {
-            connect(&self.address, &self.options, &attempt)
+            let setting = self.pipeline.evictions.on_data_loss();
+            connect(&self.address, &self.options, setting, &attempt)
         });
         let connecting = attempt.limit(connecting);
         tokio::pin!(connecting);

@@ -26,7 +26,8 @@ use crate::node::redis::connection::server_info::{Identity, lost_data};
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
-use crate::proto::node::message::{FenceCounterId, NodeError, Request, ViewId};
+use crate::proto::node::lossy::{Lossy, has_lost_counter};
+use crate::proto::node::message::{FenceCounterId, NodeError, NodeErrorKind, Request, ViewId};
 use crate::proto::node::verification::{MAX_SHARED_AGE, Verification};
 use crate::proto::time::Instant;
 
@@ -92,7 +93,12 @@ fn check_fields(
     identity.check_role()?;
     identity.check_same(incarnation, evictions.are_ignored())?;
     if with_policy {
-        identity.check_eviction()?;
+        identity.check_eviction(evictions.on_data_loss())?;
+        // A6: the requests to a lossy server differ.
+        if identity.lossy() != evictions.lossy() {
+            let message = "the server's eviction policy has changed: checking it again";
+            return Err(NodeError::new(NodeErrorKind::Unreachable, message));
+        }
     }
     Ok(())
 }
@@ -289,9 +295,14 @@ impl Count {
     /// Records the count that a granted `request` got.
     ///
     /// # Errors
-    /// The count is not higher than the one before: the counter was lost, and
-    /// perhaps locks with it.
-    pub(crate) fn grow(&mut self, request: &Request, counter: u64) -> Result<(), NodeError> {
+    /// The count is not higher than the one before, or is below the base on a `lossy` server: the counter
+    /// was lost, and perhaps locks with it.
+    pub(crate) fn grow(
+        &mut self,
+        request: &Request,
+        counter: u64,
+        lossy: Option<Lossy>,
+    ) -> Result<(), NodeError> {
         let (view, slot) = match request {
             Request::Acquire { view, slot, .. } => (*view, *slot),
             Request::AcquireAny(any) => (any.view, any.slot),
@@ -301,12 +312,14 @@ impl Count {
         if slot != FenceCounterId::SINGLE {
             return Ok(());
         }
-        match self.0.replace((view, counter)) {
-            Some((before, last)) if before == view && counter <= last => Err(lost_data(
+        let last = self.0.replace((view, counter));
+        let has_fallen = last.is_some_and(|(before, last)| before == view && counter <= last);
+        if has_fallen || has_lost_counter(lossy, counter) {
+            return Err(lost_data(
                 "the server has lost its fence counter, and possibly locks",
-            )),
-            _ => Ok(()),
+            ));
         }
+        Ok(())
     }
 }
 
@@ -323,7 +336,6 @@ mod tests {
     use crate::node::ReplyTo;
     use crate::node::redis::fuzzing::groups::group;
     use crate::proto::lease::{Key, Token, Ttl};
-    use crate::proto::node::message::NodeErrorKind;
 
     fn at(millis: u64) -> Instant {
         Instant::default() + Duration::from_millis(millis)
@@ -523,7 +535,8 @@ mod tests {
             ..FenceCounterId::SINGLE
         };
         let mut count = Count::default();
-        let mut grow = |epoch, slot, counter| count.grow(&request(epoch, slot), counter).is_ok();
+        let mut grow =
+            |epoch, slot, counter| count.grow(&request(epoch, slot), counter, None).is_ok();
         assert!(grow(1, FenceCounterId::SINGLE, 5) && grow(1, FenceCounterId::SINGLE, 6));
         assert!(grow(1, shared, 1), "it has a counter of its own");
         assert!(grow(2, FenceCounterId::SINGLE, 1), "counters restart");

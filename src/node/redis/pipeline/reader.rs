@@ -150,7 +150,9 @@ impl<'a> ConnectionReader<'a> {
         // A server with state may serve its entries without a wait: after a seal or a re-stamp.
         let keeps_entries = reader.status.nonce.is_some();
         (reader.clock_monitor).belongs_to(&reader.dialect.incarnation, keeps_entries);
-        reader.read_clock(asked_at, time);
+        if reader.dialect.is_monitored() {
+            reader.read_clock(asked_at, time);
+        }
         pipeline.server_clock.set_wall_clock(asked_at, time);
         // C9: a durable server would serve at once without a seal, so it does with one.
         let watched_since = reader.clock_monitor.watched_since();
@@ -303,6 +305,12 @@ impl<'a> ConnectionReader<'a> {
     /// Completes every group whose replies have arrived. The next batch is sent before the callers
     /// are woken, so that the server and the callers work in parallel.
     fn process_replies(&mut self, now: Instant) -> Result<(), NodeError> {
+        // A4: the connection may be older than the router's knowledge of the cluster's setting.
+        if let Some(lossy) = self.dialect.lossy
+            && !self.pipeline.evictions.are_ignored()
+        {
+            return Err(lossy.refusal());
+        }
         self.pipeline.collect_sent(&mut self.in_flight);
         // The allocation is reused.
         let mut answers = std::mem::take(&mut self.answers);
@@ -343,7 +351,8 @@ impl<'a> ConnectionReader<'a> {
                 outcome = Err(NodeError::another_member());
             }
         }
-        if self.trust.wants_check(now) && !self.in_flight.iter().any(CommandGroup::is_check) {
+        let wants_check = self.dialect.is_monitored() && self.trust.wants_check(now);
+        if wants_check && !self.in_flight.iter().any(CommandGroup::is_check) {
             // B13: without a check in flight, held replies would wait until they time out.
             completion
                 .follow_ups
@@ -406,7 +415,9 @@ impl<'a> ConnectionReader<'a> {
             }
             return Ok(());
         }
-        if self.trust.must_hold(&group, now, &self.pipeline.evictions) {
+        if self.dialect.is_monitored()
+            && self.trust.must_hold(&group, now, &self.pipeline.evictions)
+        {
             // C5: the server has replied in time, so the requests get extra time for the check.
             group.answered(now);
             self.trust.hold(group, replies);

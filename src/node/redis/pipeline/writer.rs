@@ -169,7 +169,7 @@ impl Writer {
             }
             self.flush.is_granted = false;
             // B11, B13: a release grants nothing, so it needs no clock reading and no check.
-            let needs_clock = batch.relies_on_identity();
+            let needs_clock = batch.relies_on_identity() && self.dialect.is_monitored();
             // C4: a server that was restored from a snapshot still has the view id, and would grant
             // locks that it has forgotten. Only the client can tell, by the incarnation.
             if has_stale_stamp(&self.status) {
@@ -216,7 +216,7 @@ impl Writer {
 
     /// Returns the identity check that `batch` needs, if any.
     fn check(&mut self, batch: &Batch, now: Instant, evictions: &Evictions) -> Option<Check> {
-        if !batch.relies_on_identity() {
+        if !batch.relies_on_identity() || !self.dialect.is_monitored() {
             return None;
         }
         let writes =

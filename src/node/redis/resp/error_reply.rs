@@ -20,6 +20,17 @@ const DAMAGE: [&str; 5] = [
     "attempt to compare",
 ];
 
+/// How servers and proxies report that they do not offer a command, in lowercase.
+const NOT_OFFERED: [&str; 7] = [
+    "unknown command",
+    "unknown subcommand",
+    "unknown redis command",
+    "unsupported command",
+    "command is not allowed",
+    "command is not available",
+    "support disabled",
+];
+
 /// The pattern that matches an error reply.
 #[derive(Clone, Copy, Debug)]
 enum Pattern {
@@ -64,7 +75,7 @@ use NodeErrorKind::{Denied, NotReady, Overloaded, Unsuitable, WrongType};
 use Pattern::{Codes, Words};
 
 /// The first rule that matches counts.
-const RULES: [Rule; 18] = [
+const RULES: [Rule; 19] = [
     rule(
         Codes(&["WRONGTYPE"]),
         WrongType,
@@ -113,6 +124,12 @@ const RULES: [Rule; 18] = [
         NotReady,
         Ends,
         "Redis Cluster is moving the node's slot to another server: locating it again",
+    ),
+    rule(
+        Codes(&["CROSSSLOT"]),
+        Unsuitable,
+        Stays,
+        "the server spreads keys over shards: keep ringlock's keys on one with a URL of the form redis+cluster://host:port?tag=NAME, or rediss+cluster:// for TLS",
     ),
     rule(
         Codes(&["CLUSTERDOWN"]),
@@ -254,6 +271,18 @@ impl<'a> ErrorReply<'a> {
         }
     }
 
+    /// Like [`Self::explain`], for a command without which ringlock cannot work.
+    pub(crate) fn explain_required(&self, command: &str) -> NodeError {
+        let text = self.details.to_ascii_lowercase();
+        if self.rule().is_some() || !NOT_OFFERED.iter().any(|it| text.contains(it)) {
+            return self.explain();
+        }
+        let advice = format!(
+            "the server does not offer {command}, which ringlock needs: use another server"
+        );
+        self.with(Unsuitable, &advice)
+    }
+
     /// Like [`Self::explain`], but omits the server's text, which may echo a password. Returns
     /// `None` for unknown errors and for those about credentials or rights.
     pub(crate) fn explain_unquoted(&self) -> Option<NodeError> {
@@ -336,6 +365,14 @@ pub(crate) fn malformed_reply(what: &str) -> NodeError {
         NodeErrorKind::Protocol,
         format!("the server's reply to {what} violates the protocol"),
     )
+}
+
+/// Like [`unexpected`], for a command without which ringlock cannot work.
+pub(crate) fn required(reply: Option<Value<'_>>, command: &str) -> NodeError {
+    match reply {
+        Some(Value::Error(line)) => ErrorReply::parse(line).explain_required(command),
+        _ => malformed_reply(command),
+    }
 }
 
 /// Returns the error for an unexpected reply: the server's own, or else a protocol error.

@@ -22,9 +22,8 @@ use crate::membership::recovery::loss_waits::{exclusion_wait, expiry_wait};
 use crate::membership::recovery::quarantine_record::{
     QuarantineRecord, Requirements, is_joining, is_outdated, joining_nonce, skipped_time,
 };
-use crate::membership::servers::placeholder::{
-    excluded_at, min_record_epoch, placeholder, replaces,
-};
+use crate::membership::servers::identity::is_replaced;
+use crate::membership::servers::placeholder::{excluded_at, min_record_epoch, placeholder};
 use crate::node::message::{NodeState, NodeStatus, Nonce, Reply, Request};
 use crate::time::{Instant, with_drift_margin};
 
@@ -233,7 +232,8 @@ impl Transition {
 
     /// Returns true if the server of the node `name` must be quarantined under a new nonce.
     pub(super) fn needs_quarantine(&self, name: &str, status: &NodeStatus) -> bool {
-        let listed = self.view.index_of(name).map(|node| self.view.nonce(node));
+        let member = self.view.index_of(name);
+        let listed = member.map(|node| self.view.nonce(node));
         match (status.standing(), listed.zip(status.nonce.as_ref())) {
             (NodeState::Absent, _) => true,
             (NodeState::Quarantined, Some((listed, nonce))) => {
@@ -246,7 +246,9 @@ impl Transition {
             }
             (NodeState::Quarantined, None) => is_outdated(status, self.view.id().epoch),
             // The node's address leads back to the server that was excluded.
-            (NodeState::Serving(_), Some((listed, nonce))) => replaces(listed, nonce),
+            (NodeState::Serving(_), Some(_)) => {
+                member.is_some_and(|it| is_replaced(&self.view, it, status))
+            }
             (NodeState::Serving(view), None) => self.retired.get(name) == Some(&view),
         }
     }

@@ -225,7 +225,7 @@ impl Poll {
             if let Some((first, _)) = self
                 .answers()
                 .take(index)
-                .find(|(_, it)| it.incarnation == status.incarnation)
+                .find(|(_, it)| it.is_from_same_server(status))
             {
                 return Err(Refusal::SameServer(
                     Arc::clone(&first.name),

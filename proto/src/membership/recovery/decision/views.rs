@@ -201,6 +201,8 @@ impl Poll {
 
     /// Returns the view of a cluster that was recreated on a majority of the nodes by a process unaware
     /// of `known`. Its epoch, and so its fencing tokens, are not above those of `known` (V5).
+    ///
+    /// So is another view in the same epoch, which follows if an opaque server loses a vote (A5).
     pub(super) fn recreated_view(&self, known: &View) -> Found {
         for id in self
             .served()
@@ -208,7 +210,7 @@ impl Poll {
             .filter(|id| id.epoch <= known.id().epoch)
         {
             if let Some(view) = self.fetch(id)?
-                && view.cluster() != known.cluster()
+                && (view.cluster() != known.cluster() || id.epoch == known.id().epoch)
                 && self.majority_belongs_to(&view, known)
             {
                 return Ok(Some(view));

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use ringlock::node::redis::inspect::{Inspector, Server};
 use ringlock::proto::membership::identity::{follows_failovers, names_redis_cluster};
-use ringlock::{Config, NodeErrorKind};
+use ringlock::proto::node::lossy::Lossy;
+use ringlock::{Config, NodeError, NodeErrorKind};
 
 use crate::checklist::Report;
 
@@ -14,6 +15,10 @@ use crate::cluster::{
 
 /// The setting that stops a whole Redis Cluster when any slot is unavailable.
 const FULL_COVERAGE: &str = "cluster-require-full-coverage";
+
+/// The remedy for a server that cannot hold locks.
+const SUPPORTED_SERVERS: &str =
+    "correct that, or use another server: the guide's Deployment page lists the supported ones";
 
 /// The maximum offset of a server's clock. Leases need clocks that run at the same rate, not clocks
 /// that agree. But a clock that is far off is likely to be corrected in one step, and a step
@@ -111,7 +116,8 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
         if server_report.node.durable {
             durable(name, &address, seen, report).await;
         }
-        if names_redis_cluster(&address) {
+        // A service may take a hash tag without being a Redis Cluster.
+        if names_redis_cluster(&address) && seen.facts.lossy() != Some(Lossy::Opaque) {
             coverage(name, seen, report).await;
             slot_migration(name, seen, report);
         }
@@ -122,9 +128,21 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
                 report.fail("scripts", Some(name), error.to_string(), remedy);
             }
         }
+        if seen.facts.lossy() == Some(Lossy::Opaque) {
+            opaque_server(name, seen, report).await;
+        }
         match seen.inspector.try_writes().await {
-            // The role check reports this.
-            Err(error) if error.kind() == NodeErrorKind::Unsuitable => {}
+            // The role check reports a replica.
+            Err(error) if error.kind() == NodeErrorKind::Unsuitable => {
+                if !error.to_string().contains(NodeError::REPLICA_MESSAGE) {
+                    report.fail(
+                        "writes",
+                        Some(name),
+                        error.to_string(),
+                        "correct the node's url",
+                    );
+                }
+            }
             // Without a prefix, the user's patterns name the application's keys.
             Ok(()) => match seen.lock_denial.as_ref().filter(|_| has_key_prefix) {
                 None => report.ok("writes", Some(name), "the server accepts ringlock's writes"),
@@ -148,11 +166,29 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
     }
 }
 
+/// Checks a server that hides its identity, and so may not be Redis.
+async fn opaque_server(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
+    match seen.facts.check_identity() {
+        Ok(()) => {
+            let detail = "hidden, so a failover goes unnoticed, and fencing tokens can fall";
+            report.ok("identity", Some(name), detail);
+        }
+        Err(error) => report.fail("identity", Some(name), error.to_string(), SUPPORTED_SERVERS),
+    }
+    match seen.inspector.check_behavior().await {
+        Ok(()) => report.ok("commands", Some(name), "TIME and SET NX work as in Redis"),
+        Err(error) => report.fail("commands", Some(name), error.to_string(), SUPPORTED_SERVERS),
+    }
+}
+
 /// Checks that waiting callers are notified, and served in order.
 async fn waiting(name: &str, server: &Server, report: &mut Report) {
     if let Err(error) = server.check_tracking().await {
         let detail = format!("waiting callers poll: {error}");
-        let remedy = "let the user run HELLO and CLIENT TRACKING";
+        let remedy = match error.kind() {
+            NodeErrorKind::Protocol => "nothing, if the service does not offer CLIENT TRACKING",
+            _ => "let the user run HELLO and CLIENT TRACKING",
+        };
         return report.warn("tracking", Some(name), detail, remedy);
     }
     report.ok(
@@ -191,8 +227,7 @@ fn is_reached(server_report: &ServerReport<'_>, is_member: bool, report: &mut Re
             report.fail("credentials", name, error.to_string(), remedy);
         }
         NodeErrorKind::Unsuitable => {
-            let remedy = "correct that, or use another server: the guide's Deployment page lists the supported ones";
-            report.fail("reachable", name, error.to_string(), remedy);
+            report.fail("reachable", name, error.to_string(), SUPPORTED_SERVERS);
         }
         NodeErrorKind::NotReady | NodeErrorKind::Overloaded => {
             let remedy = "do what the server's error asks for, or wait until the condition ends";
@@ -217,11 +252,11 @@ fn identity(name: &str, seen: &Inspection<'_>, report: &mut Report) {
         let found = match check {
             "version" => format!("{} {}", facts.family(), facts.version()),
             "mode" => facts.mode().unwrap_or("unknown").into(),
-            "role" => "primary".into(),
+            "role" => facts.info("role").map_or("unknown", |_| "primary").into(),
             _ => facts.info("maxmemory_policy").unwrap_or("unknown").into(),
         };
         let remedy = match check {
-            "version" => "install a newer server",
+            "version" => "use a current version of Redis or Valkey",
             "mode" => "correct the node's url, or use another server",
             "role" => {
                 "if the url has a DNS name or virtual IP, keep it and move that to the primary; otherwise use the primary's url, and for a member follow \"Changed addresses\" in the guide's Operations page"

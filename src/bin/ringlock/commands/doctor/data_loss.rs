@@ -23,15 +23,24 @@ pub(super) fn check(
         .view
         .as_ref()
         .map_or(configured, |view| view.on_data_loss());
+    let mut servers = snapshot.server_reports.iter().flat_map(|it| &it.seen);
+    let can_wait = servers.all(|it| it.facts.lossy().is_none());
     match (served, configured) {
-        (OnDataLoss::Continue, OnDataLoss::Continue) => {
+        (OnDataLoss::Continue, OnDataLoss::Continue) if can_wait => {
             report.warn(CHECK, None, DATA_LOSS_WARNING, CONTINUE_REMEDY);
+        }
+        (OnDataLoss::Continue, OnDataLoss::Continue) => {
+            let remedy = "nothing, if two holders do no harm; otherwise use servers that show their identity and have maxmemory-policy noeviction";
+            report.warn(CHECK, None, DATA_LOSS_WARNING, remedy);
         }
         (OnDataLoss::Continue, OnDataLoss::Wait) => {
             let detail = format!(
                 "a process with this configuration refuses the cluster, which has {DATA_LOSS_WARNING}"
             );
-            let remedy = "set that here too (in a URL, ?on_data_loss=continue), or run `ringlock plan on-data-loss wait`";
+            let mut remedy = String::from("set that here too (in a URL, ?on_data_loss=continue)");
+            if can_wait {
+                remedy += ", or run `ringlock plan on-data-loss wait`";
+            }
             report.fail(CHECK, None, detail, remedy);
         }
         (OnDataLoss::Wait, OnDataLoss::Continue) if config.router.init != Init::Never => {

@@ -28,6 +28,7 @@ pub(super) async fn check_joining_nodes(
 ) -> Result<(Report, Hosts), Failure> {
     let mut report = Report::default();
     let mut snapshot = newcomers.snapshot_without_view().await;
+    snapshot.set_on_data_loss(view.on_data_loss());
     let hosts = shared_hosts(&snapshot, members, view);
     checks::servers(&mut snapshot, &mut report).await;
     for (index, server_report) in snapshot.server_reports.iter().enumerate() {

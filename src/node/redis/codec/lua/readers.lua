@@ -32,12 +32,15 @@ end
 
 -- Returns the expiry of the last member, or nil for an empty set.
 local function last(key)
-  return tonumber(call('ZRANGE', key, '0', '0', 'REV', 'WITHSCORES')[2])
+  return tonumber(call('ZRANGE', key, '-1', '-1', 'WITHSCORES')[2])
 end
 
 -- Keeps a member until `till` or longer.
 local function add(key, member, till)
-  call('ZADD', key, 'GT', text(till), member)
+  if type(redis.pcall('ZADD', key, 'GT', text(till), member)) == 'table' then
+    -- Redis 6.0 lacks GT. Any other error recurs here.
+    call('ZADD', key, text(math.max(till, call('ZSCORE', key, member) or 0)), member)
+  end
   call('PEXPIREAT', key, text(last(key)))
 end
 
