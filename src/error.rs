@@ -90,7 +90,7 @@ pub enum Error {
     },
     /// No permit limit is configured for this semaphore.
     #[error(
-        "{key}: no permits are configured for this key: call Router::ensure_permits first, or use `ringlock plan permits PREFIX N` and apply that plan"
+        "{key}: no permits are configured for this key: call Router::ensure_permits first, or apply `ringlock plan permits PREFIX N`; a new cluster takes them from [[permits]]"
     )]
     NoPermits {
         /// The semaphore.

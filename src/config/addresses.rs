@@ -14,8 +14,9 @@ const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 /// So list **all** nodes, or set [`Init::Never`](crate::Init::Never) on the resulting [`Config`]: a
 /// server that restarted empty has no record that it belongs to a larger cluster.
 ///
-/// The query of any URL in the list can set `init`, `replicas`, `key_prefix`, `on_data_loss` and the
-/// times of [`RouterConfig`](crate::RouterConfig), as in `redis://127.0.0.1?key_prefix=&ttl=5s`. Where
+/// The query of any URL in the list can set `init`, `replicas`, `failover`, `shared_leases`,
+/// `key_prefix`, `on_data_loss` and the times of
+/// [`RouterConfig`](crate::RouterConfig), as in `redis://127.0.0.1?key_prefix=&ttl=5s`. Where
 /// an existing cluster has another value, the router keeps the cluster's and warns.
 pub trait IntoConfig {
     /// Converts the value into a configuration.

@@ -24,6 +24,8 @@ pub(crate) enum Pattern {
     Stream,
     /// Like `Tasks`, and the work is selected against `lost()`.
     SelectsOnLost,
+    /// Like `Tasks`, and the work yields once. Only the checkout sets `cancel_on_loss`.
+    CancelsOnLoss,
     /// Like `Tasks`, and all callers share their keys.
     Contended,
 }
@@ -59,7 +61,17 @@ impl Run {
             assert!(previous < fence, "a fencing token fell");
             resource.grants.fetch_add(1, Relaxed);
         };
-        let scope = self.router.scope(&resource.key, async |lease| {
+        #[cfg(feature = "latest")]
+        let call = match self.pattern {
+            Pattern::CancelsOnLoss => self.router.acquire(&resource.key).cancel_on_loss(),
+            _ => self.router.acquire(&resource.key),
+        };
+        #[cfg(not(feature = "latest"))]
+        let call = self.router.acquire(&resource.key);
+        let scope = call.scope(async |lease| {
+            if self.pattern == Pattern::CancelsOnLoss {
+                tokio::task::yield_now().await;
+            }
             if self.pattern == Pattern::SelectsOnLost {
                 // Biased, so that `lost` is polled although the work does not wait.
                 tokio::select! {

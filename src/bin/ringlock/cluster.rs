@@ -206,7 +206,10 @@ async fn inspect_all(nodes: &[Node]) -> Vec<ServerReport<'_>> {
 }
 
 async fn inspect(server: &Server) -> Result<Inspection<'_>, NodeError> {
-    let mut inspector = server.open().await?;
+    read_state(server.open().await?).await
+}
+
+async fn read_state(mut inspector: Inspector<'_>) -> Result<Inspection<'_>, NodeError> {
     let mut facts = inspector.facts().await?;
     let (status, document) = inspector.status(&facts).await?;
     let (served_for, quarantined_for) = match status.standing() {

@@ -6,10 +6,10 @@ use std::time::Instant;
 use futures_util::StreamExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
-use ringlock::proto::membership::decision::Document;
+use ringlock::proto::membership::view::View;
 use ringlock::{NodeError, ViewId};
 
-use super::{Cluster, ClusterSnapshot, Inspection, ServerReport, inspect};
+use super::{Cluster, ClusterSnapshot, Inspection, ServerReport, inspect, read_state};
 use crate::output::Failure;
 
 /// An attempt to reach the server of the report with this index.
@@ -44,15 +44,17 @@ impl<'a> Monitor<'a> {
     /// if the view has changed, because the cluster may then have different servers.
     pub(crate) async fn refresh(&mut self, next: Instant) -> bool {
         self.reconnect(next).await;
-        let reports = self.snapshot.server_reports.iter_mut();
-        join_all(reports.map(async |report| {
-            if let Ok(seen) = &mut report.seen
-                && let Err(error) = seen.refresh().await
-            {
-                report.seen = Err(error);
+        let reports = std::mem::take(&mut self.snapshot.server_reports).into_iter();
+        self.snapshot.server_reports = join_all(reports.map(async |mut report| {
+            if let Ok(seen) = report.seen {
+                report.seen = read_state(seen.inspector).await;
             }
+            report
         }))
         .await;
+        if let Some(setting) = self.snapshot.view.as_ref().map(View::on_data_loss) {
+            self.snapshot.set_on_data_loss(setting);
+        }
         served(&self.snapshot.server_reports) == self.served
     }
 
@@ -75,17 +77,6 @@ impl<'a> Monitor<'a> {
                 () = &mut rest => return,
             }
         }
-    }
-}
-
-impl Inspection<'_> {
-    /// Polls the server again.
-    async fn refresh(&mut self) -> Result<(), NodeError> {
-        self.facts = self.inspector.facts().await?;
-        let (status, document) = self.inspector.status(&self.facts).await?;
-        (self.status, self.document) = (status, Document::parse(document.as_deref()));
-        self.served_for = self.inspector.served_for().await?;
-        Ok(())
     }
 }
 
