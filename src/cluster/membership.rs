@@ -115,6 +115,7 @@ impl Membership {
         if nodes.view.id().epoch >= view.id().epoch {
             return;
         }
+        self.additions.lock().on_view(&view);
         without_blocking(|| {
             events::moved(nodes.view.id(), view.id(), view.next().is_some());
             events::failover(&nodes.view, &view);

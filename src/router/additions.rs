@@ -34,7 +34,10 @@ impl Router {
     ///
     /// Any number of processes may call this at once, at every start. Adding the limit takes a few round
     /// trips. To change an existing limit, use `ringlock plan permits`. The prefix is plain text, in which
-    /// `*` is no wildcard. If the cluster is recreated without the limit, this router adds it again.
+    /// `*` is no wildcard. If the cluster loses the limit in a data loss, this router adds it again.
+    ///
+    /// If any process of the cluster has a configuration file, put the limit under `[[permits]]` there too.
+    /// Otherwise that file differs from the cluster, which `ringlock doctor` and `on_mismatch` report.
     ///
     /// # Errors
     /// - [`Error::NotReady`]: a majority of the nodes did not vote within `router.wait`, or a membership

@@ -206,9 +206,13 @@ async fn inspect_all(nodes: &[Node]) -> Vec<ServerReport<'_>> {
 }
 
 async fn inspect(server: &Server) -> Result<Inspection<'_>, NodeError> {
-    read_state(server.open().await?).await
+    let mut seen = read_state(server.open().await?).await?;
+    seen.refusal = seen.inspector.refusal().await?;
+    seen.lock_denial = seen.inspector.lock_denial().await?;
+    Ok(seen)
 }
 
+/// Inspects a server without trying any write.
 async fn read_state(mut inspector: Inspector<'_>) -> Result<Inspection<'_>, NodeError> {
     let mut facts = inspector.facts().await?;
     let (status, document) = inspector.status(&facts).await?;
@@ -225,8 +229,6 @@ async fn read_state(mut inspector: Inspector<'_>) -> Result<Inspection<'_>, Node
         Document::View(view) if view.topology().failover() => inspector.timers(&status).await?,
         _ => Ages::new(),
     };
-    let refusal = inspector.refusal().await?;
-    let lock_denial = inspector.lock_denial().await?;
     Ok(Inspection {
         inspector,
         facts,
@@ -235,8 +237,8 @@ async fn read_state(mut inspector: Inspector<'_>) -> Result<Inspection<'_>, Node
         timers,
         served_for,
         quarantined_for,
-        refusal,
-        lock_denial,
+        refusal: None,
+        lock_denial: None,
     })
 }
 

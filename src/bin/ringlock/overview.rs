@@ -36,7 +36,7 @@ const MAX_FOLLOWED_KEYS: usize = 128;
 /// The polling options.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct PollOptions {
-    /// The polling interval, from 500ms to 1m. Each poll costs a server about 25 commands, up to 20 short
+    /// The polling interval, from 500ms to 1m. Each poll costs a server about 20 commands, up to 20 short
     /// scans, and two cheap reads for each of up to 128 tracked keys.
     #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = parse_interval)]
     every: Duration,

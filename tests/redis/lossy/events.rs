@@ -150,6 +150,8 @@ async fn a_router_follows_another_view_of_an_epoch_that_the_server_has_lost() {
     lock(&other).await;
     lock(&one).await;
     check_every_kind(&one, &other).await;
+    let permit = until_ok(TEST_TIMEOUT, || one.permits("one/x").acquire()).await;
+    permit.release().await.unwrap();
 }
 
 #[tokio::test]

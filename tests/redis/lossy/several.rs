@@ -51,6 +51,23 @@ async fn servers_join_and_recover_one_by_one() {
 }
 
 #[tokio::test]
+async fn a_new_process_repairs_a_server_that_has_gone_back_to_an_earlier_cluster() {
+    let backends = [(); 3].map(|()| Backend::start(Some(ENTERPRISE)));
+    let run_job = async || {
+        let builder = builder(backends.iter().map(Backend::plain_url));
+        let router = builder.connect().await.unwrap();
+        lock_everywhere(&router).await;
+        router.shutdown().await;
+    };
+    run_job().await;
+    let promote = backends[2].replica();
+    backends[..2].iter().for_each(|it| it.server.flush());
+    run_job().await;
+    promote();
+    run_job().await;
+}
+
+#[tokio::test]
 async fn two_addresses_of_one_server_are_refused() {
     let backend = Backend::start(Some(ENTERPRISE));
     let second = Service::start(ENTERPRISE, &backend.server);

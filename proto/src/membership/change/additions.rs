@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use crate::membership::configuration::topology::{PermitLimit, Topology, TopologyError};
 use crate::membership::configuration::view::View;
-use crate::node::message::ViewId;
 
 /// Returns true if `to` differs from `from` only by allowing more: shared leases, or permits.
 pub fn only_adds(from: &Topology, to: &Topology) -> bool {
@@ -24,7 +23,7 @@ pub fn only_adds(from: &Topology, to: &Topology) -> bool {
 }
 
 /// A setting that a program needs its cluster to have.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Addition {
     /// Any limit for the semaphores with a prefix. If they have none, this one.
     Permits {
@@ -71,54 +70,55 @@ impl Addition {
 
 /// The additions that a router was asked for.
 ///
-/// They are made again if the cluster is recreated without them, as by a process that has only URLs.
-/// One that an operator removes is forgotten.
+/// They are made again if the cluster loses them, as when a process that has only URLs recreates it.
 #[derive(Debug, Default)]
 pub struct Additions {
-    /// Each addition, with the name of the cluster that was last seen to have it.
-    wanted: BTreeMap<Addition, Option<String>>,
-    /// A view that has all of them.
-    complete: Option<ViewId>,
+    /// The limit for each prefix: the one that was last seen in force, or else the one that was asked for.
+    limits: BTreeMap<String, u16>,
+    has_shared_leases: bool,
 }
 
 impl Additions {
     /// Adds `addition` to the wanted ones. `view` is the router's current view.
     pub fn insert(&mut self, addition: Addition, view: &View) {
-        let topology = view.topology();
-        let is_present = addition.is_in(topology);
-        // Remembering every prefix below an existing one would take unbounded memory.
-        if let Addition::Permits { prefix, .. } = &addition
-            && is_present
-            && topology.permits.iter().all(|it| it.prefix != *prefix)
-        {
+        let Addition::Permits { prefix, permits } = addition else {
+            self.has_shared_leases = true;
             return;
+        };
+        let in_force = view.target().permits_of(&prefix);
+        // Remembering every prefix below an existing one would take unbounded memory.
+        if in_force.is_none() || view.target().permits.iter().any(|it| it.prefix == prefix) {
+            self.limits.insert(prefix, in_force.unwrap_or(permits));
         }
-        let seen_in = is_present.then(|| view.cluster().into());
-        self.wanted.insert(addition, seen_in);
-        self.complete = None;
+    }
+
+    /// Follows an operator's changes, as the router switches to `view`. Only a joint view shows a removal.
+    pub fn on_view(&mut self, view: &View) {
+        let (from, to) = (view.topology(), view.target());
+        self.limits.retain(|prefix, limit| {
+            *limit = from.permits_of(prefix).unwrap_or(*limit);
+            to.permits_of(prefix).is_some() || from.permits_of(prefix).is_none()
+        });
+        self.has_shared_leases &= to.shared_leases || !from.shared_leases;
     }
 
     /// Returns the successor of `view` that has the missing additions. Returns `None` if none is
     /// missing, or while a change is in progress.
-    pub fn next_view(&mut self, view: &View) -> Option<View> {
-        if self.wanted.is_empty() || self.complete == Some(view.id()) || view.next().is_some() {
+    pub fn next_view(&self, view: &View) -> Option<View> {
+        let limits = self
+            .limits
+            .iter()
+            .map(|(prefix, &permits)| Addition::Permits {
+                prefix: prefix.clone(),
+                permits,
+            });
+        let wanted = limits.chain(self.has_shared_leases.then_some(Addition::SharedLeases));
+        let missing: Vec<_> = wanted.filter(|it| !it.is_in(view.topology())).collect();
+        if missing.is_empty() || view.next().is_some() {
             return None;
         }
         let mut topology = view.topology().clone();
-        self.wanted.retain(|addition, seen_in| {
-            if addition.is_in(view.topology()) {
-                *seen_in = Some(view.cluster().into());
-            } else if seen_in.as_deref() == Some(view.cluster()) {
-                return false;
-            } else if !addition.is_in(&topology) {
-                addition.add_to(&mut topology);
-            }
-            true
-        });
-        if topology == *view.topology() {
-            self.complete = Some(view.id());
-            return None;
-        }
+        missing.iter().for_each(|it| it.add_to(&mut topology));
         view.with_additions(&topology).ok()
     }
 }
@@ -168,21 +168,31 @@ mod tests {
     }
 
     #[test]
-    fn an_addition_returns_after_a_recreation_but_not_after_its_removal() {
-        let mut additions = Additions::default();
-        let first = view(1, "one", &[]);
+    fn the_limits_that_were_last_in_force_return_after_a_loss() {
+        let (mut additions, empty) = (Additions::default(), view(1, "one", &[]));
+        additions.insert(permits("a/", 5), &empty);
+        additions.insert(permits("a/b/", 2), &empty);
+        let limits_after_a_loss = |additions: &Additions| {
+            let added = additions.next_view(&empty).unwrap();
+            assert!(additions.next_view(&added).is_none());
+            ["a/", "a/b/"].map(|it| added.topology().permits_of(it).unwrap())
+        };
+        assert_eq!(limits_after_a_loss(&additions), [5, 2]);
+        additions.on_view(&view(3, "one", &[("a/", 3), ("a/b/", 2)]));
+        additions.on_view(&view(4, "one", &[]));
+        assert_eq!(limits_after_a_loss(&additions), [3, 2]);
+    }
+
+    #[test]
+    fn what_an_operator_removes_is_forgotten() {
+        let (mut additions, first) = (Additions::default(), view(1, "one", &[("a/", 5)]));
+        let last = view(3, "one", &[]);
+        let joint = first.with_change(last.topology(), Default::default(), &first.nonces());
+        let joint = joint.unwrap();
         additions.insert(permits("a/", 5), &first);
-        additions.insert(permits("a/b/", 2), &first);
-        let added = additions.next_view(&first).unwrap();
-        assert_eq!(added.topology().permits, topology(&[("a/", 5)]).permits);
-        assert!(additions.next_view(&added).is_none());
-        assert!(additions.next_view(&view(20, "two", &[])).is_some());
-        assert!(
-            additions
-                .next_view(&view(21, "two", &[("a/", 3)]))
-                .is_none()
-        );
-        assert!(additions.next_view(&view(23, "two", &[])).is_none());
-        assert!(additions.next_view(&view(40, "three", &[])).is_none());
+        additions.on_view(&joint);
+        assert!(additions.next_view(&last).is_none());
+        additions.insert(permits("a/", 5), &joint);
+        assert!(additions.next_view(&joint).is_none() && additions.next_view(&last).is_some());
     }
 }

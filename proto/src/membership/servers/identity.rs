@@ -185,12 +185,17 @@ pub(crate) fn is_served_by_member<'s>(
 }
 
 /// Returns the served `views` without those that only retired nodes still serve, and whose cluster
-/// has been recreated as one of the others. `statuses` are the replies of the servers.
+/// has been recreated as one of the others. Opaque servers count as retired in an earlier view, because
+/// they may have gone back to an old copy of their data (A5). `statuses` are the replies of the servers.
 pub(crate) fn current_views(views: &[Arc<View>], statuses: &[&NodeStatus]) -> Vec<Arc<View>> {
     let has_member = |view: &View| is_served_by_member(view, statuses.iter().copied());
     let is_left_behind = |view: &View| {
         let is_successor = |it: &View| it.cluster() != view.cluster() && supersedes(it, view);
-        !has_member(view) && views.iter().any(|it| has_member(it) && is_successor(it))
+        let identified = statuses.iter().copied().filter(|it| !it.is_opaque());
+        let may_be_copy = !is_served_by_member(view, identified);
+        let is_retired =
+            |it: &View| !has_member(view) || may_be_copy && view.id().epoch < it.id().epoch;
+        (views.iter()).any(|it| has_member(it) && is_successor(it) && is_retired(it))
     };
     views
         .iter()

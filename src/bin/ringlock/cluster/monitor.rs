@@ -47,7 +47,7 @@ impl<'a> Monitor<'a> {
         let reports = std::mem::take(&mut self.snapshot.server_reports).into_iter();
         self.snapshot.server_reports = join_all(reports.map(async |mut report| {
             if let Ok(seen) = report.seen {
-                report.seen = read_state(seen.inspector).await;
+                report.seen = seen.refreshed().await;
             }
             report
         }))
@@ -77,6 +77,15 @@ impl<'a> Monitor<'a> {
                 () = &mut rest => return,
             }
         }
+    }
+}
+
+impl Inspection<'_> {
+    /// Polls the server again.
+    async fn refreshed(self) -> Result<Self, NodeError> {
+        let mut seen = read_state(self.inspector).await?;
+        (seen.refusal, seen.lock_denial) = (self.refusal, self.lock_denial);
+        Ok(seen)
     }
 }
 

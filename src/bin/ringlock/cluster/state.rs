@@ -425,6 +425,8 @@ fn absent(seen: &Inspection<'_>, node: &Node) -> String {
         format!(
             "it has evicted keys, possibly locks, and grants nothing for max_ttl (plus view_lease with several nodes) from when a router notices that; if it keeps evicting: {EVICTION_CHOICES}"
         )
+    } else if seen.facts.lossy().is_some() {
+        "it has lost a part of its state, as in an eviction or a restart, and grants nothing until a process uses the cluster".into()
     } else if seen.is_sealed() {
         "it was sealed and has restarted: a router that has run since before the seal readmits it at once, any other after max_ttl; a seal works for only one restart".into()
     } else if is_durable && seen.status.serving.is_some() {

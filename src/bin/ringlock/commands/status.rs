@@ -181,6 +181,9 @@ struct Facts {
     clock_ahead_ms: f64,
     round_trip_ms: f64,
     dbsize: u64,
+    /// An opaque server may not report its keys.
+    #[serde(skip)]
+    is_size_known: bool,
     used_memory_bytes: Option<u64>,
 }
 
@@ -348,6 +351,7 @@ fn facts(seen: &Inspection<'_>) -> Facts {
         clock_ahead_ms: facts.clock_ahead_us() as f64 / 1e3,
         round_trip_ms: facts.round_trip().as_secs_f64() * 1e3,
         dbsize: facts.dbsize(),
+        is_size_known: facts.dbsize() > 0 || !seen.status.is_opaque(),
         used_memory_bytes: facts.info("used_memory").and_then(|n| n.parse().ok()),
     }
 }
@@ -385,7 +389,7 @@ fn rows(nodes: &[Node]) -> Table {
             or_dash(facts.and_then(|facts| facts.maxmemory_policy.as_ref())),
             or_dash(facts.map(|facts| format!("{:.1} ms", facts.clock_ahead_ms))),
             or_dash(facts.map(|facts| format!("{:.2} ms", facts.round_trip_ms))),
-            or_dash(facts.map(|facts| facts.dbsize)),
+            or_dash(facts.filter(|it| it.is_size_known).map(|it| it.dbsize)),
             or_dash(
                 facts
                     .and_then(|facts| facts.used_memory_bytes)

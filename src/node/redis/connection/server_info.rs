@@ -35,8 +35,7 @@ const INCOMPATIBLE: [(&str, &str); 2] = [
 ];
 
 /// The remedy for a lossy server.
-const ACCEPT_LOSS: &str =
-    "if that is acceptable, set on_data_loss = \"continue\" (in a URL, ?on_data_loss=continue)";
+const ACCEPT_LOSS: &str = "for a new cluster that can accept this risk, set on_data_loss = \"continue\" (in a URL, ?on_data_loss=continue)";
 
 /// The oldest server version with `SET … NX GET`.
 const OLDEST_WITH_SET_NX_GET: (u32, u32) = (7, 0);
@@ -268,7 +267,7 @@ impl Identity {
             None => missing_field("maxmemory_policy"),
             Some(_) if setting == OnDataLoss::Continue => Ok(()),
             Some(policy) => unsuitable(format!(
-                "maxmemory-policy is {policy}, which can evict ringlock's metadata and give a key two holders: {ACCEPT_LOSS}; otherwise set it to noeviction or volatile-lru, and if the server has evicted keys, restart it with its data (SHUTDOWN SAVE)"
+                "maxmemory-policy is {policy}, which can evict ringlock's metadata and give a key two holders: set it to noeviction or volatile-lru, and if the server has evicted keys, restart it with its data (SHUTDOWN SAVE); or, {ACCEPT_LOSS}"
             )),
         }
     }
