@@ -85,20 +85,30 @@ impl Additions {
             self.has_shared_leases = true;
             return;
         };
-        let in_force = view.target().permits_of(&prefix);
-        // Remembering every prefix below an existing one would take unbounded memory.
-        if in_force.is_none() || view.target().permits.iter().any(|it| it.prefix == prefix) {
-            self.limits.insert(prefix, in_force.unwrap_or(permits));
+        self.limits.insert(prefix, permits);
+        self.copy_limits(view.target());
+    }
+
+    /// Replaces each wanted limit by the one that `topology` has for it, and adds those of longer prefixes.
+    fn copy_limits(&mut self, topology: &Topology) {
+        for (prefix, permits) in std::mem::take(&mut self.limits) {
+            let all = || topology.permits.iter();
+            let covering = all().filter(|it| prefix.starts_with(&it.prefix));
+            let in_force = covering.max_by_key(|it| it.prefix.len());
+            let root = in_force.map_or(&prefix, |it| &it.prefix);
+            let nested = all().filter(|it| it.prefix.starts_with(root));
+            (self.limits).extend(nested.map(|it| (it.prefix.clone(), it.permits)));
+            if in_force.is_none() {
+                self.limits.insert(prefix, permits);
+            }
         }
     }
 
     /// Follows an operator's changes, as the router switches to `view`. Only a joint view shows a removal.
     pub fn on_view(&mut self, view: &View) {
         let (from, to) = (view.topology(), view.target());
-        self.limits.retain(|prefix, limit| {
-            *limit = from.permits_of(prefix).unwrap_or(*limit);
-            to.permits_of(prefix).is_some() || from.permits_of(prefix).is_none()
-        });
+        self.copy_limits(from);
+        (self.limits).retain(|it, _| to.permits_of(it).is_some() || from.permits_of(it).is_none());
         self.has_shared_leases &= to.shared_leases || !from.shared_leases;
     }
 
@@ -181,6 +191,11 @@ mod tests {
         additions.on_view(&view(3, "one", &[("a/", 3), ("a/b/", 2)]));
         additions.on_view(&view(4, "one", &[]));
         assert_eq!(limits_after_a_loss(&additions), [3, 2]);
+
+        let mut covered = Additions::default();
+        let nested = view(2, "one", &[("a/", 9), ("a/b/", 1)]);
+        covered.insert(permits("a/c/", 5), &nested);
+        assert_eq!(limits_after_a_loss(&covered), [9, 1]);
     }
 
     #[test]

@@ -193,8 +193,8 @@ pub(crate) fn current_views(views: &[Arc<View>], statuses: &[&NodeStatus]) -> Ve
         let is_successor = |it: &View| it.cluster() != view.cluster() && supersedes(it, view);
         let identified = statuses.iter().copied().filter(|it| !it.is_opaque());
         let may_be_copy = !is_served_by_member(view, identified);
-        let is_retired =
-            |it: &View| !has_member(view) || may_be_copy && view.id().epoch < it.id().epoch;
+        let is_later = |it: &View| view.id().epoch < it.id().epoch && supersedes(view, it);
+        let is_retired = |it: &View| !has_member(view) || may_be_copy && is_later(it);
         (views.iter()).any(|it| has_member(it) && is_successor(it) && is_retired(it))
     };
     views
