@@ -142,8 +142,8 @@ async fn take_steps(
             Step::Observe => None,
             Step::Wait(until) => Some(until),
             Step::Send(index, request) => {
-                if let Err(outcome) = send(bootstrap, servers, index, &request).await {
-                    return Ok(outcome);
+                if let Err(cause) = send(bootstrap, servers, index, &request).await {
+                    return Ok(Outcome::Refused(cause));
                 }
                 continue;
             }
@@ -195,16 +195,9 @@ async fn send(
     servers: &[NodeHandle],
     index: usize,
     request: &Request,
-) -> Result<(), Outcome> {
-    let NodeHandle { node, name, .. } = &servers[index];
-    let reply = match fan_out::ask(&**node, request.clone()).await {
-        Ok(reply) => reply,
-        // A6: a caller's grant from a lost counter has closed the connection. The server has refused nothing.
-        Err(error) if error.kind() == NodeErrorKind::LostData && node.lossy().is_some() => {
-            return Err(Outcome::Interrupted);
-        }
-        Err(error) => return Err(Outcome::Refused(NodeCause::failed(name, error))),
-    };
+) -> Result<(), NodeCause> {
+    let reply = fan_out::ask(&*servers[index].node, request.clone()).await;
+    let reply = reply.map_err(|error| NodeCause::failed(&servers[index].name, error))?;
     bootstrap.on_reply(clock::now(), index, request, &reply);
     if !matches!(reply, Reply::Done | Reply::Promised(_)) {
         clock::sleep_until(clock::now() + RETRY_DELAY.mul_f64(rand::random())).await;
