@@ -20,7 +20,7 @@ packages=(--workspace --exclude ringlock-modes --exclude ringlock-model --all-fe
 nextest=(with_signals cargo nextest run "${packages[@]}")
 # The other ignored tests only need more than redis-server, or an idle machine.
 nightly='test(/::(locks_under_load_for_minutes|idle_leases_are_limited|no_renewed_lease_is_lost)$/)
-  | test(/::(the_events_at_the_default_times|ordinary_events)$/)
+  | test(/::(the_events_at_the_default_times|ordinary_events|for_every_pair_of_conditions)$/)
   | test(/::the_readme_works_with_(a_git_url|the_packed_crates)$/)'
 
 run_tests() {

@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 
 stages=(
   minimum-rust features fuzz-targets metrics-version compatibility platforms installs
-  repetitions least-privilege documents object-store default-times rolling-restarts
+  repetitions least-privilege documents object-store default-times rolling-restarts health
   benches data-loss instructions lone simulation recovery torture slewed-clocks deployments tla model
 )
 
@@ -80,6 +80,8 @@ stage_default-times() {
 stage_rolling-restarts() {
   RINGLOCK_CONCURRENT_ROWS=3 test_matching --all-features --test cli -- --ignored --nocapture rolling_restarts
 }
+
+stage_health() { test_matching --all-features --test cli -- --ignored for_every_pair_of_conditions; }
 
 # In test mode. Each checks its own results.
 stage_benches() { cargo test --workspace --all-features --no-fail-fast --benches; }

@@ -484,7 +484,8 @@ mod failure_detectors {
 
     each_is_caught! { Mutant;
         without_a_veto: NoVeto in DETECTORS,
-        without_backing_off: NoBackOff in DETECTORS,
+        without_vouching: NoVouching in DETECTORS,
+        without_a_rate_limit: NoRateLimit in DETECTORS,
         with_an_early_return: ReturnsEarly in DETECTORS,
         with_only_the_proposer_finishing: OnlyProposerFinishes in DETECTORS,
     }

@@ -262,7 +262,7 @@ impl ViewNodes {
             Err(error) if self.newest().is_none() && self.may_be_removed(from, error) => {
                 self.refresh.wake()
             }
-            // K3: the patience counts from the first poll that misses the node.
+            // K3: the timeout counts from the first poll that misses the node.
             Err(error)
                 if self.view.topology().failover()
                     && may_fail_over(error)
@@ -443,6 +443,7 @@ impl ViewNodes {
             name: name.clone(),
             starts_at: self.created_at,
             ends_at: self.created_at,
+            delay: None,
         });
         let overdue: Vec<_> = overdue.collect();
         known.into_iter().flatten().chain(overdue).collect()

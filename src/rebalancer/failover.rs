@@ -8,7 +8,7 @@ use super::{DEFAULT_BLOCKED_TIMEOUT, Phase, Progress, RebalanceError, Rebalancer
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::resume::resume_on_drop;
-use crate::proto::membership::failover::{Move, patience};
+use crate::proto::membership::failover::{Move, failure_timeout};
 
 impl Rebalancer {
     /// Waits while this router takes dead nodes out and returns recovered ones.
@@ -18,10 +18,10 @@ impl Rebalancer {
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
         let _resume = resume_on_drop();
-        // After false alarms, the next one can be hours away.
+        // A failover that K7 has put off can be minutes away.
         let is_pending = |nodes: &ViewNodes, it: &Move| {
             nodes.view.out().contains(&it.name)
-                || it.starts_at <= clock::now() + patience(&nodes.view)
+                || it.starts_at <= clock::now() + failure_timeout(&nodes.view)
         };
         self.wait_while(is_pending, progress).await
     }

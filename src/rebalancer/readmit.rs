@@ -50,12 +50,9 @@ impl Rebalancer {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
         }
         if view_nodes.view.topology().failover() && !nodes.is_empty() {
-            // K6: the operator vouches for these nodes, so a crash loop no longer delays their return.
+            // K6: the operator vouches for these nodes, so their failures no longer delay their return.
             let snapshot = ClusterSnapshot::poll_majority(view_nodes.handles()).await;
-            timers::ask(&view_nodes.view, &snapshot, forget_failures(&nodes), |_| {
-                true
-            })
-            .await;
+            timers::ask(&view_nodes.view, &snapshot, Some(forget_failures(&nodes))).await;
         }
         let mut report = Executor::new(self, &view_nodes, Goal::Keep)
             .readmitting(nodes.clone(), view_nodes.handles())

@@ -111,7 +111,7 @@ impl Connector {
         let leases = leases.upgrade().ok_or(Error::Closed)?;
         let first_step = match members {
             Some(members) if options.readmits => {
-                FirstStep::send(&view, members, &leases.executor).await
+                FirstStep::send(&view, members, registry, &leases.executor).await
             }
             _ => None,
         };

@@ -5,6 +5,7 @@ mod dead_shards;
 mod failed_bootstraps;
 mod failover;
 mod force;
+mod health;
 mod lost_clusters;
 mod missed_changes;
 mod old_views;

@@ -437,8 +437,10 @@ async fn timers_run_as_specified() {
             timers(ringlock::ViewId { epoch: 2, ..view }, "c", "a"),
             None,
         ),
-        (timers(view, "a:2 d", "a:"), Some("a:2=20 b=20 d=0")),
-        (timers(view, "b", ""), Some("b=30 d=10")),
+        (timers(view, "a:2 d", "a:"), Some("a:2=0 b=20 d=0")),
+        (timers(view, "", ""), Some("a:2=10 b=30 d=10")),
+        (timers(view, "b", "a"), Some("b=40 d=20")),
+        (timers(view, "d", ""), Some("d=30")),
         (timers(view, &many.join(" "), ""), Some(&*kept)),
     ];
     let hours = |reply| {

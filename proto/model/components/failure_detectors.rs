@@ -1,24 +1,29 @@
-//! Routers run the rules of automatic failover (K3 to K8) once a second, for every fault schedule of a
+//! Routers run the rounds of automatic failover (K3 to K8) once a second, for every fault schedule of a
 //! family. Votes are atomic, and a decided view reaches every node that is up.
 
-use std::sync::Arc;
+mod histories;
 
-use ringlock_proto::membership::failover::{Contact, Detector, MemberPoll};
-use ringlock_proto::membership::timers::Timers;
-use ringlock_proto::membership::transition::{Action, Goal, Transition};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringlock_proto::membership::failover::{Contact, MemberPoll, Outcome, Round};
+use ringlock_proto::membership::transition::Action;
 use ringlock_proto::membership::view::{Names, View};
 use ringlock_proto::node::message::NodeStatus;
-use ringlock_proto::node::timer_table::{TimerTable, TimerUpdate};
+use ringlock_proto::node::timer_table::{TimerReport, TimerTable};
+use ringlock_proto::time::Instant;
 
 use crate::engine::cluster::{ONE_NODE, Plan, name};
-use crate::engine::scenario::{at, span};
+use crate::engine::scenario::at;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutant {
     /// No router rolls a change back.
     NoVeto,
-    /// The routers keep no record.
-    NoBackOff,
+    /// Nobody records that it has reached a member.
+    NoVouching,
+    /// Nobody records the changes.
+    NoRateLimit,
     /// A member returns as soon as it serves.
     ReturnsEarly,
     /// Only the router that began a change completes it.
@@ -35,69 +40,89 @@ pub(crate) const DETECTORS: Plan = Plan {
 const ROUTERS: usize = 4;
 const SECONDS: u8 = 80;
 
-/// The patience, the wait of P3, and a poll after each.
+/// The timeout, the wait of P3, and a poll after each.
 const FAILOVER_SECONDS: u8 = 12;
-
-#[derive(Clone)]
-struct Process {
-    detector: Detector,
-    transition: Transition,
-}
 
 /// The state of the nodes, which all have the same timers.
 struct Nodes {
     view: Arc<View>,
     timers: TimerTable,
+    mutant: Option<Mutant>,
 }
 
 impl Nodes {
-    fn ask(&mut self, second: u8, update: &TimerUpdate) -> Timers {
-        let ages = self.timers.apply(at(second), update);
-        Timers::agreed(&self.view, self.view.indices().map(|it| (it, &ages))).unwrap()
-    }
-}
-
-impl Process {
-    fn new(view: &Arc<View>) -> Self {
+    fn new(mutant: Option<Mutant>, plan: Plan) -> Self {
+        let nonces = plan.nonces(&plan, |node| name(node).into());
+        let view = View::stable(1, plan.topology().with_failover(true), &nonces).unwrap();
         Self {
-            detector: Detector::new(Arc::clone(view)),
-            transition: Transition::new(Goal::Keep, Arc::clone(view)),
+            view: Arc::new(view),
+            timers: TimerTable::default(),
+            mutant,
         }
     }
 
-    /// Returns the members that should be out.
+    /// Runs a round of a router that finds `polls`.
+    fn run_round(&mut self, round: &mut Round, now: Instant, polls: &[MemberPoll]) -> Outcome {
+        let view = Arc::clone(&self.view);
+        round.transition.on_view_decided(Arc::clone(&view));
+        let mut statuses = polls.to_vec();
+        for (node, poll) in statuses.iter_mut().enumerate() {
+            // Only TIMERS shows a refusal.
+            if poll.contact == Contact::Refusing {
+                (poll.contact, poll.is_suspected) = (Contact::Serving, true);
+            }
+            let status = (poll.contact == Contact::Serving).then(|| serving(&view, node));
+            // A member that serves has answered lock requests too.
+            poll.replied_at = status.as_ref().map_or(at(0), |_| now);
+            round.transition.on_status(now, name(node), status);
+        }
+        let mut reports = Vec::new();
+        if let Some(mut update) = round.begin(now, now, statuses) {
+            update.start.retain(|name| match self.mutant {
+                Some(Mutant::NoVouching) => !name.contains("reached"),
+                Some(Mutant::NoRateLimit) => !name.contains("alarm") && !name.contains("return"),
+                _ => true,
+            });
+            let ages = self.timers.apply(now, &update);
+            reports.extend(view.indices().zip(polls).filter_map(|(node, poll)| {
+                let accepts_writes = poll.contact == Contact::Serving;
+                let ages = Some(ages.clone());
+                (accepts_writes || poll.contact == Contact::Refusing).then_some((
+                    node,
+                    TimerReport {
+                        accepts_writes,
+                        ages,
+                    },
+                ))
+            }));
+        }
+        round.finish(now, &reports)
+    }
+
+    /// Lets `router` poll at this `second`, and take its step. Returns when it wants to poll again.
     fn poll(
         &mut self,
-        mutant: Option<Mutant>,
-        second: u8,
-        nodes: &mut Nodes,
+        (router, round): (usize, &mut Round),
+        second: u32,
         polls: &[MemberPoll],
-    ) -> Option<Names> {
-        let (now, view) = (at(second), Arc::clone(&nodes.view));
-        self.transition.on_view_decided(Arc::clone(&view));
-        for (node, poll) in polls.iter().enumerate() {
-            let status = (poll.contact == Contact::Serving).then(|| serving(&view, node));
-            self.transition.on_status(now, name(node), status);
+    ) -> Option<Instant> {
+        let now = at(0) + Duration::from_secs(second.into());
+        let mut outcomes = (0..3).map(|_| self.run_round(round, now, polls));
+        let outcome = outcomes.find(|it| !it.has_more).expect("the rounds end");
+        let is_back = self.view.next().is_none() && polls[0].contact == Contact::Serving;
+        if self.mutant == Some(Mutant::ReturnsEarly) && is_back {
+            round.transition.set_wanted_out(Some(Names::new()));
         }
-        if let Some(update) = self.transition.timer_update(now) {
-            self.transition.on_timers(now, nodes.ask(second, &update));
+        let Action::Propose(next) = round.transition.next(now, || "unused".into()).unwrap() else {
+            return outcome.next_poll;
+        };
+        let is_rollback = next.out() == self.view.out();
+        match self.mutant.filter(|_| next.next().is_none()) {
+            Some(Mutant::NoVeto) if is_rollback => {}
+            Some(Mutant::OnlyProposerFinishes) if !is_rollback && router > 0 => {}
+            _ => self.view = Arc::from(next),
         }
-        // A member that serves has answered lock requests too.
-        for node in (0..polls.len()).filter(|&it| polls[it].contact == Contact::Serving) {
-            self.detector.on_reply(name(node), now);
-        }
-        self.detector.on_poll(&view, now, polls);
-        if mutant != Some(Mutant::NoBackOff) {
-            self.detector
-                .on_timers(now, nodes.ask(second, &TimerUpdate::default()));
-            if let Some(update) = self.detector.timer_update(now) {
-                self.detector.on_timers(now, nodes.ask(second, &update));
-            }
-        }
-        let is_early = mutant == Some(Mutant::ReturnsEarly) && !view.out().is_empty();
-        self.detector
-            .verdict(now + span(7) * u32::from(is_early))
-            .out
+        Some(now)
     }
 }
 
@@ -109,47 +134,41 @@ fn run(
 ) -> Vec<Arc<View>> {
     run_with_lives(mutant, plan, SECONDS, |second, router, node| {
         let life = reaches(second, router, node).then_some(0);
-        life.map_or(MemberPoll::SILENT, |life| answer(Contact::Serving, life))
+        life.map_or(SILENT, |life| answer(Contact::Serving, life))
     })
 }
 
-/// Like [`run`], but each router is replaced by a new process after `life` seconds. A router skips the
-/// seconds for which `poll` returns `None`.
-fn run_with_lives<P: Into<Option<MemberPoll>>>(
+/// Like [`run`], but each router is replaced by a new process after `life` seconds.
+fn run_with_lives(
     mutant: Option<Mutant>,
     plan: Plan,
     life: u8,
-    poll: impl Fn(u8, usize, usize) -> P,
+    poll: impl Fn(u8, usize, usize) -> MemberPoll,
 ) -> Vec<Arc<View>> {
-    let nonces = plan.nonces(&plan, |node| name(node).into());
-    let view = Arc::new(View::stable(1, plan.topology().with_failover(true), &nonces).unwrap());
-    let mut routers = vec![Process::new(&view); ROUTERS];
-    let mut nodes = Nodes {
-        view,
-        timers: TimerTable::default(),
-    };
+    run_with_skips(mutant, plan, life, |_, _| false, poll)
+}
+
+/// Like [`run_with_lives`], but a router `skips` some seconds, unless its last round has asked for a poll.
+fn run_with_skips(
+    mutant: Option<Mutant>,
+    plan: Plan,
+    life: u8,
+    skips: impl Fn(u8, usize) -> bool,
+    poll: impl Fn(u8, usize, usize) -> MemberPoll,
+) -> Vec<Arc<View>> {
+    let mut nodes = Nodes::new(mutant, plan);
+    let mut routers = vec![(Round::new(Arc::clone(&nodes.view)), None); ROUTERS];
     let mut step = |second| {
-        for (router, process) in routers.iter_mut().enumerate() {
+        for (router, (round, due)) in routers.iter_mut().enumerate() {
             if second % life == 0 {
-                *process = Process::new(&nodes.view);
+                *round = Round::new(Arc::clone(&nodes.view));
             }
-            let polls = plan.homes().map(|node| poll(second, router, node).into());
-            let Some(polls) = polls.collect::<Option<Vec<_>>>() else {
-                continue;
-            };
-            let out = process.poll(mutant, second, &mut nodes, &polls);
-            process
-                .transition
-                .set_wanted_out(out.filter(|out| match mutant {
-                    Some(Mutant::NoVeto) => out != nodes.view.out(),
-                    Some(Mutant::OnlyProposerFinishes) => {
-                        out != nodes.view.target_out() || router == 0
-                    }
-                    _ => true,
-                }));
-            let next = process.transition.next(at(second), || "unused".into());
-            if let Action::Propose(next) = next.unwrap() {
-                nodes.view = Arc::from(next);
+            if !skips(second, router) || due.is_some_and(|it| it <= at(second)) {
+                let polls: Vec<_> = plan
+                    .homes()
+                    .map(|node| poll(second, router, node))
+                    .collect();
+                *due = nodes.poll((router, round), second.into(), &polls);
             }
         }
         Arc::clone(&nodes.view)
@@ -157,10 +176,19 @@ fn run_with_lives<P: Into<Option<MemberPoll>>>(
     (0..SECONDS).map(&mut step).collect()
 }
 
-fn answer(contact: Contact, life: u8) -> MemberPoll {
+const SILENT: MemberPoll = MemberPoll {
+    incarnation: None,
+    ..answer(Contact::Silent, 0)
+};
+
+const fn answer(contact: Contact, incarnation: u8) -> MemberPoll {
     MemberPoll {
         contact,
-        life: Some(life.into()),
+        incarnation: Some(incarnation as u64),
+        replied_at: Instant::from_nanos(0),
+        is_suspected: false,
+        was_clock_stepped: false,
+        has_moved: false,
     }
 }
 
@@ -196,13 +224,15 @@ fn bad_links_eject_nothing(mutant: Option<Mutant>, plan: Plan) -> bool {
 /// The other routers poll only every few seconds, so the link can heal before they have seen its alarm.
 fn a_flapping_link_uses_few_epochs(mutant: Option<Mutant>, plan: Plan) -> bool {
     let is_bounded = |outage: u8, interval: u8, first_poll: u8| {
-        let views = run_with_lives(mutant, plan, SECONDS, |second, router, node| {
-            if router > 0 && second % interval > 0 || router == 0 && second < first_poll {
-                None
-            } else if (router, node) == (0, 0) && second % 10 >= 10 - outage {
-                Some(MemberPoll::SILENT)
+        let skips = |second: u8, router: usize| match router {
+            0 => second < first_poll,
+            _ => !second.is_multiple_of(interval),
+        };
+        let views = run_with_skips(mutant, plan, SECONDS, skips, |second, router, node| {
+            if (router, node) == (0, 0) && second % 10 >= 10 - outage {
+                SILENT
             } else {
-                Some(answer(Contact::Serving, 0))
+                answer(Contact::Serving, 0)
             }
         });
         views.iter().all(|it| it.out().is_empty()) && epochs(&views) <= 4
@@ -236,7 +266,8 @@ fn a_death_costs_one_change_each_way(mutant: Option<Mutant>, plan: Plan) -> bool
 pub(crate) fn is_caught(mutant: Mutant, plan: Plan) {
     assert!(
         !(bad_links_eject_nothing(Some(mutant), plan)
-            && a_death_costs_one_change_each_way(Some(mutant), plan))
+            && a_death_costs_one_change_each_way(Some(mutant), plan)
+            && histories::a_bad_link_uses_few_epochs(Some(mutant), 2))
     );
 }
 
@@ -249,7 +280,7 @@ fn routers_with_a_bad_link_eject_nothing() {
 fn a_router_does_not_excuse_its_own_flapping_link() {
     assert!(a_flapping_link_uses_few_epochs(None, DETECTORS));
     assert!(!a_flapping_link_uses_few_epochs(
-        Some(Mutant::NoBackOff),
+        Some(Mutant::NoVouching),
         DETECTORS
     ));
 }
@@ -340,7 +371,7 @@ fn any_processes_fail_over_a_node_that_cannot_grant_and_return_it() {
                     0,
                 )
             });
-            // A credit is a tenth shorter than the time on the servers, and a new process starts its patience anew.
+            // A credit is a tenth shorter than the time on the servers, and a new process starts its timeout anew.
             let out =
                 &views[usize::from(4 + FAILOVER_SECONDS + 2)..=usize::from(30 + DETECTORS.max_ttl)];
             assert!(out.iter().all(|it| is_out(it)), "{life} {failure:?}");
@@ -354,11 +385,14 @@ fn the_jobs_behind_one_bad_link_share_their_back_off() {
     for life in LIVES {
         let views = run_with_lives(None, DETECTORS, life, |_, router, node| {
             match (router, node) {
-                (0, 0) => MemberPoll::SILENT,
+                (0, 0) => SILENT,
                 _ => answer(Contact::Serving, 0),
             }
         });
-        assert!(views.iter().all(|it| it.out().is_empty()) && epochs(&views) == 4);
+        // A service vouches for the node after one rollback. Jobs use up the free changes.
+        let expected = if life == SECONDS { 2 } else { 8 };
+        assert!(views.iter().all(|it| it.out().is_empty()));
+        assert_eq!(epochs(&views), expected, "{life}");
     }
 }
 
@@ -386,7 +420,7 @@ fn a_crash_loop_costs_one_failover() {
     for life in LIVES {
         // A durable server is down for 4 s of every 8 s. Another one restarts empty at once.
         let durable = run_first_node(life, |second| match second % 8 {
-            0..4 => MemberPoll::SILENT,
+            0..4 => SILENT,
             _ => answer(Contact::Serving, second / 8),
         });
         let empty = run_first_node(life, |second| answer(Contact::Empty, second / 8));
@@ -398,9 +432,9 @@ fn a_crash_loop_costs_one_failover() {
 }
 
 #[test]
-fn a_node_rests_during_its_quarantine() {
+fn a_quarantine_counts_as_hold_down() {
     let views = run_first_node(SECONDS, |second| match second {
-        0..3 => MemberPoll::SILENT,
+        0..3 => SILENT,
         3..14 => answer(Contact::Empty, 1),
         _ => answer(Contact::Serving, 1),
     });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::time::Instant;
 
-/// A timer is dropped at this age, unless the request names it.
+/// A timer is dropped at this age, by a request that names only others.
 const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// The most timers of a node. Beyond it, the oldest are dropped, which only lengthens a wait.
@@ -16,8 +16,16 @@ const MAX_TIMERS: usize = 1_024;
 pub struct TimerUpdate {
     /// The timers to start, unless they are running.
     pub start: Vec<String>,
-    /// The other timers are dropped if their names have one of these prefixes.
+    /// The timers with these prefixes are dropped first, so one that is in both lists restarts.
     pub stop: Vec<String>,
+}
+
+impl TimerUpdate {
+    /// Returns true if this update does all that `other` does.
+    pub fn includes(&self, other: &Self) -> bool {
+        other.start.iter().all(|it| self.start.contains(it))
+            && other.stop.iter().all(|it| self.stop.contains(it))
+    }
 }
 
 /// The age of each timer by its node's clock, in whole milliseconds.
@@ -41,7 +49,8 @@ impl TimerTable {
     pub fn apply(&mut self, now: Instant, update: &TimerUpdate) -> Ages {
         self.0.retain(|(name, started)| {
             let is_stopped = update.stop.iter().any(|it| name.starts_with(it));
-            update.start.contains(name) || !is_stopped && now < *started + MAX_AGE
+            let is_named = update.start.is_empty() || update.start.contains(name);
+            !is_stopped && (is_named || now < *started + MAX_AGE)
         });
         for name in &update.start {
             if self.0.iter().all(|(other, _)| other != name) {

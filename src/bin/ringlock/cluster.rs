@@ -3,9 +3,11 @@
 pub(crate) mod addresses;
 pub(crate) mod adoption;
 mod advice;
+pub(crate) mod availability;
 mod conflict;
 mod decision;
 mod failover;
+mod health;
 pub(crate) mod key_prefix;
 pub(crate) mod monitor;
 mod state;

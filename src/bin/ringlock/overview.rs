@@ -19,8 +19,6 @@ use self::figures::count;
 use crate::cluster::monitor::Monitor;
 use crate::cluster::{Cluster, ClusterSnapshot, State, ViewState};
 use crate::commands::status::hot::{self, TimedPulse};
-use crate::commands::status::outage::Availability;
-use crate::commands::status::without_view;
 use crate::followed_keys::{FollowedKey, FollowedKeys};
 use crate::output::Failure;
 
@@ -56,6 +54,8 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 pub(crate) struct Overview {
     /// A summary of lock availability.
     pub(crate) summary: String,
+    /// The risks that the summary does not show.
+    pub(crate) warnings: Vec<String>,
     /// The newest view that is served; `null` if there is none.
     pub(crate) view: Option<String>,
     /// Whether the view is known, and if not, why.
@@ -115,7 +115,7 @@ impl Overview {
         [
             ("attempts/s", sum(|node| node.load.attempts_per_second)),
             ("commands/s", sum(|node| node.load.commands_per_second)),
-            ("lock entries", sum(|node| node.locks.map(|n| n as f64))),
+            ("expiring keys", sum(|node| node.locks.map(|n| n as f64))),
             ("awaited", sum(|node| node.watched_keys.map(|n| n as f64))),
         ]
     }
@@ -135,7 +135,7 @@ pub(crate) async fn observe(
         let mut next = Instant::now() + SECOND_POLL_DELAY;
         let mut observer = Observer::new(Monitor::begin(&cluster).await?);
         loop {
-            publish(observer.poll(&mut keys).await);
+            publish(observer.poll(&config, &mut keys).await);
             if !observer.monitor.refresh(next).await {
                 break;
             }
@@ -165,18 +165,12 @@ impl<'a> Observer<'a> {
         }
     }
 
-    async fn poll(&mut self, keys: &mut FollowedKeys) -> Overview {
+    async fn poll(&mut self, config: &Config, keys: &mut FollowedKeys) -> Overview {
         let snapshot = &mut self.monitor.snapshot;
         let change = self.change.as_mut().map(|change| change.observe(snapshot));
         // Collect these before the unsuitable servers are removed from the snapshot.
         let (mut nodes, knowledge) = (nodes(snapshot), snapshot.view_state());
-        let out = nodes.iter().filter(|node| node.state.is_unavailable());
-        let out = out.filter(|node| !snapshot.serves_elsewhere(&node.load.node));
-        let out = out.map(|node| &*node.load.node).collect();
-        let summary = match &self.view {
-            Some(view) => Availability::new(view, &out).summary,
-            None => without_view(&knowledge),
-        };
+        let health = snapshot.health(config);
         keys.poll(snapshot).await;
         let mut locked = keys.reports();
         locked.retain(|key| key.is_locked);
@@ -194,7 +188,8 @@ impl<'a> Observer<'a> {
         }
         self.pulses = pulses.into_iter().map(|(_, pulse)| pulse).collect();
         Overview {
-            summary,
+            summary: health.availability.summary,
+            warnings: health.warnings,
             view: id.map(|id| id.to_string()),
             knowledge,
             nodes,

@@ -24,14 +24,14 @@ pub(crate) fn record_service(view_nodes: &ViewNodes, transition: &mut Transition
     }
 }
 
-/// Records the members' statuses, and which members wait for their readmission.
-pub(crate) async fn record(
+/// Records the members' statuses.
+pub(crate) fn record(
     view_nodes: &ViewNodes,
     transition: &mut Transition,
     snapshot: &ClusterSnapshot,
 ) {
     let (view, handles) = (&view_nodes.view, view_nodes.handles());
-    driver::observe(transition, handles, snapshot).await;
+    driver::record(transition, handles, snapshot);
     for server in snapshot.servers.iter().filter(|it| it.served().is_some()) {
         if let Some(Document::View(other)) = server.document.get()
             && other.cluster() != view.cluster()
@@ -45,6 +45,11 @@ pub(crate) async fn record(
         }
         handle.meter.on_status(status.as_ref(), view.id());
     }
+}
+
+/// Records which members wait for their readmission.
+pub(crate) fn record_returning(view_nodes: &ViewNodes, transition: &Transition) {
+    let view = &view_nodes.view;
     // Omit readmissions without a quarantine wait, so that calls wait for them instead of failing.
     let is_delayed =
         |(name, _): &(&str, _)| waits_after_loss(view) || transition.keeps_entries(name);

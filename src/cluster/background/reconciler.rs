@@ -68,7 +68,7 @@ use crate::clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::{NodeHandle, Outlook, ViewNodes};
 use crate::config::timeouts::MIN_STEP_TIMEOUT;
-use crate::proto::membership::failover::Detector;
+use crate::proto::membership::failover::{Outcome, Round};
 
 use crate::cluster::background::refresh::RefreshSignal;
 use crate::cluster::control::proposer::Vote;
@@ -81,13 +81,13 @@ use crate::cluster::background::timing::{
     any_reconnects, idle_interval, proposal_jitter,
 };
 use crate::cluster::background::{address_check, failover, locked_out, observations};
-use crate::cluster::control::{driver, proposer};
+use crate::cluster::control::{driver, proposer, round};
 use crate::cluster::recovery::surveyor::Surveyor;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::decision::{self, Blocker, Caller, Decision, Group, Update};
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::recovery::BOOTSTRAP_EPOCH_GAP;
-use crate::proto::membership::transition::{Action, Goal, Transition};
+use crate::proto::membership::transition::{Action, Transition};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
 use crate::proto::operation::machine::Refusal;
@@ -113,9 +113,8 @@ struct Reconciler {
     announced: Vec<String>,
     /// Whether this router has ever had to wait for a readmission.
     has_waited: bool,
-    detector: Detector,
-    /// When the rules for automatic failover need the next poll.
-    failover_poll: Option<Instant>,
+    /// What the last poll has shown about automatic failover.
+    failover: Outcome,
 }
 
 /// Spawns the reconciler. The task is aborted when `membership` is dropped.
@@ -155,8 +154,7 @@ impl Reconciler {
             bootstrap: RestartTask::default(),
             announced: Vec::new(),
             has_waited: false,
-            detector: Detector::new(Arc::clone(&membership.current().view)),
-            failover_poll: None,
+            failover: Outcome::default(),
         }
     }
 
@@ -165,9 +163,9 @@ impl Reconciler {
         let Some(view_nodes) = self.view_nodes() else {
             return;
         };
-        // One transition lasts across all checks. Its waits count from this process's first
+        // One transition lasts across all rounds. Its waits count from this process's first
         // observation (V4), so recreating it would restart them.
-        let mut transition = Transition::new(Goal::Keep, Arc::clone(&view_nodes.view));
+        let mut round = Round::new(Arc::clone(&view_nodes.view));
         let mut due = clock::now() + idle_interval(&view_nodes.view);
         let (mut futile_polls, mut polled_at, mut has_next_step) = (0, clock::now(), false);
         drop(view_nodes);
@@ -175,12 +173,12 @@ impl Reconciler {
             let Some(view_nodes) = self.view_nodes() else {
                 return;
             };
-            let node_returns = any_reconnects(view_nodes.handles(), &transition, polled_at);
+            let node_returns = any_reconnects(view_nodes.handles(), &round.transition, polled_at);
             drop(view_nodes);
             let is_wanted = tokio::select! {
                 Some(started) = self.bootstrap.join() => {
                     if !self.on_bootstrap_end(started)
-                        && !self.bootstrap.has_skipped_members(&transition)
+                        && !self.bootstrap.has_skipped_members(&round.transition)
                     {
                         // Ignore the reconnects that the failed bootstrap caused, which would
                         // otherwise trigger another check immediately.
@@ -204,15 +202,17 @@ impl Reconciler {
                 due = later;
                 continue;
             }
-            transition.on_view_decided(Arc::clone(&view_nodes.view));
+            round
+                .transition
+                .on_view_decided(Arc::clone(&view_nodes.view));
             // B16: a counter that reaches 2^44 no longer fits in a fencing token, and acquires
             // would fail. A new epoch resets the counters.
-            transition.renew(self.refresh.exhausted_epoch());
+            round.transition.renew(self.refresh.exhausted_epoch());
             // Number the check before polling. A caller that requests a refresh after this point
             // must wait for the next check, because these replies may predate its request.
             self.refresh.begin();
             polled_at = clock::now();
-            let checked = self.check(&view_nodes, &mut transition).await;
+            let checked = self.check(&view_nodes, &mut round).await;
             // Callers request no refresh for a node that is listed as awaiting readmission. Clear
             // the list on an error, or they would never see that error.
             let checked = checked.inspect_err(|_| view_nodes.set_returning(Vec::new()));
@@ -238,8 +238,9 @@ impl Reconciler {
             due = step_due.min(clock::now() + idle_interval(&view_nodes.view));
             self.refresh
                 .finish(next_step.made_progress, next_step.has_more, error);
+            let transition = &round.transition;
             let sealed = (view_nodes.handles().iter()).filter(|it| transition.is_sealed(&it.name));
-            let node_returns = any_reconnects(sealed, &transition, polled_at);
+            let node_returns = any_reconnects(sealed, transition, polled_at);
             drop(view_nodes);
             clock::sleep_until(polled_at + MIN_POLL_INTERVAL).await;
             // Cut the backoff short when a step is due or a sealed node reconnects. A sealed node
@@ -318,18 +319,19 @@ impl Reconciler {
     async fn check(
         &mut self,
         view_nodes: &Arc<ViewNodes>,
-        transition: &mut Transition,
+        round: &mut Round,
     ) -> Result<NextStep, Error> {
         let deadline = clock::now() + READMISSION_TIMEOUT;
         loop {
-            let mut next_step = self.poll(view_nodes, transition).await?;
-            let failover_poll = self.failover_poll.take();
+            let mut next_step = self.poll(view_nodes, round).await?;
+            let failover = std::mem::take(&mut self.failover);
             let has_news = next_step.made_progress || next_step.newer.is_some();
             let due = next_step.due.filter(|due| *due < deadline);
             match due.filter(|_| !has_news && !waits_after_loss(&view_nodes.view)) {
                 Some(due) => clock::sleep_until(due).await,
                 None => {
-                    next_step.due = next_step.due.into_iter().chain(failover_poll).min();
+                    next_step.due = next_step.due.into_iter().chain(failover.next_poll).min();
+                    next_step.has_more |= failover.has_more;
                     return Ok(next_step);
                 }
             }
@@ -340,7 +342,7 @@ impl Reconciler {
     async fn poll(
         &mut self,
         view_nodes: &Arc<ViewNodes>,
-        transition: &mut Transition,
+        round: &mut Round,
     ) -> Result<NextStep, Error> {
         let (view, registry) = (&view_nodes.view, Arc::clone(&self.registry));
         let known = self
@@ -348,7 +350,7 @@ impl Reconciler {
             .upgrade()
             .ok_or(Error::Closed)?
             .knowledge(view_nodes);
-        observations::record_service(view_nodes, transition);
+        observations::record_service(view_nodes, &mut round.transition);
         let caller = Caller::Running {
             was_confirmed: view_nodes.confirmations.was_ever_confirmed(view),
             is_bootstrapping: self.bootstrap.is_running(),
@@ -367,15 +369,12 @@ impl Reconciler {
             decision => decision,
         };
         let snapshot = surveyor.snapshot(Group::Members);
-        observations::record(view_nodes, transition, snapshot).await;
-        self.failover_poll = failover::apply_rules(
-            &mut self.detector,
-            view_nodes,
-            &registry,
-            snapshot,
-            transition,
-        )
-        .await;
+        observations::record(view_nodes, &mut round.transition, snapshot);
+        let replied_at = |node| view_nodes.confirmations.seen_at(node);
+        self.failover = round::run(round, snapshot, &registry, replied_at).await;
+        failover::publish(view_nodes, &self.failover);
+        let transition = &mut round.transition;
+        observations::record_returning(view_nodes, transition);
         // P5: this router's leases cannot move to a joining node that denies its user, and would be
         // lost if the change completed.
         if let Some(view) = locked_out::roll_back(view_nodes).await? {

@@ -18,6 +18,7 @@ use crate::cluster::nodes::NodeHandle;
 use crate::node::ReplyTo;
 use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::seal::same_lineage;
+use crate::proto::membership::timers::Timers;
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::transition::{Action, Transition, adopt, adopt_under};
 use crate::proto::membership::view::View;
@@ -47,8 +48,8 @@ impl Stepped {
 /// A member of an earlier view, with its nonce there.
 pub(crate) type Former = (NodeHandle, Nonce);
 
-/// Records the reports of `handles`, and starts or reads the timers of the running waits (M13).
-pub(crate) async fn observe(
+/// Records the statuses of `handles`.
+pub(crate) fn record(
     transition: &mut Transition,
     handles: &[NodeHandle],
     snapshot: &ClusterSnapshot,
@@ -68,35 +69,32 @@ pub(crate) async fn observe(
             transition.on_clock_step(&handle.name);
         }
     }
-    read_waits(transition, handles, snapshot).await;
 }
 
-async fn read_waits(
+/// Starts or reads the timers of the running waits (M13). A router's round does that itself.
+pub(crate) async fn read_waits(
     transition: &mut Transition,
     handles: &[NodeHandle],
     snapshot: &ClusterSnapshot,
 ) {
-    let (now, view) = (clock::now(), Arc::clone(transition.view()));
-    let is_reliable = |node: NodeIndex| {
-        snapshot.servers[node.get()].served().is_some()
-            && !handles[node.get()].node.was_clock_stepped()
-    };
-    let update = transition.timer_update(now);
-    let timers = async {
-        timers::ask(&view, snapshot, update?, is_reliable)
-            .await
-            .agreed(&view)
-    };
-    let unknown = transition.unknown_quarantine_ages(now);
+    let view = Arc::clone(transition.view());
+    let reports = timers::ask(&view, snapshot, transition.timer_update(clock::now()));
+    let (reports, ()) = join(reports, read_quarantine_ages(transition, handles)).await;
+    let has_steady_clock = |node: NodeIndex| !handles[node.get()].node.was_clock_stepped();
+    if let Some(timers) = Timers::from_reports(&view, &reports, has_steady_clock) {
+        transition.on_timers(clock::now(), timers);
+    }
+}
+
+/// Asks the members that await readmission for how long they have waited (M13).
+pub(crate) async fn read_quarantine_ages(transition: &mut Transition, handles: &[NodeHandle]) {
+    let unknown = transition.unknown_quarantine_ages(clock::now());
     let waiting: Vec<_> = handles
         .iter()
         .filter(|it| unknown.iter().any(|name| **name == *it.name))
         .cloned()
         .collect();
-    let (timers, answers) = join(timers, ask_all(&waiting, |_| Request::PriorState)).await;
-    if let Some(timers) = timers {
-        transition.on_timers(clock::now(), timers);
-    }
+    let answers = ask_all(&waiting, |_| Request::PriorState).await;
     for (handle, answer) in waiting.iter().zip(answers) {
         if let Ok(reply) = answer {
             transition.on_quarantine_age(clock::now(), &handle.name, &reply);

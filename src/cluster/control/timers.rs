@@ -4,28 +4,25 @@ use ringlock_ring::NodeIndex;
 
 use crate::cluster::control::fan_out::gather;
 use crate::cluster::control::snapshot::{ClusterSnapshot, STRAGGLER_TIMEOUT};
-use crate::proto::membership::timers::Timers;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Reply, Request};
 use crate::proto::node::timer_table::{TimerReport, TimerUpdate};
 
-/// The members' answers to one TIMERS.
-pub(crate) struct Reports(pub(crate) Vec<(NodeIndex, TimerReport)>);
-
-/// Sends `update` to the members of `view` that have answered in `snapshot`, and that `is_asked` accepts.
-/// The snapshot must be in the order of the view.
+/// Sends any `update` to the members of `view` that have answered in `snapshot`, which must be in the order
+/// of the view. Without failover, only the members that serve have something to report.
 pub(crate) async fn ask(
     view: &View,
     snapshot: &ClusterSnapshot,
-    update: TimerUpdate,
-    is_asked: impl Fn(NodeIndex) -> bool,
-) -> Reports {
-    let has_answered = |node: &NodeIndex| snapshot.servers[node.get()].status.is_ok();
-    let nodes: Vec<_> = view
-        .indices()
-        .filter(has_answered)
-        .filter(|&it| is_asked(it))
-        .collect();
+    update: Option<TimerUpdate>,
+) -> Vec<(NodeIndex, TimerReport)> {
+    let Some(update) = update else {
+        return Vec::new();
+    };
+    let is_asked = |node: &NodeIndex| {
+        let server = &snapshot.servers[node.get()];
+        server.served().is_some() || server.status.is_ok() && view.topology().failover()
+    };
+    let nodes: Vec<_> = view.indices().filter(is_asked).collect();
     let request = Request::Timers {
         view: view.id(),
         update: Box::new(update),
@@ -36,16 +33,5 @@ pub(crate) async fn ask(
         Ok(Reply::Timers(report)) => Some((node, *report)),
         _ => None,
     };
-    Reports(nodes.into_iter().zip(answers).filter_map(report).collect())
-}
-
-impl Reports {
-    /// See [`Timers::agreed`].
-    pub(crate) fn agreed(&self, view: &View) -> Option<Timers> {
-        let ages = self
-            .0
-            .iter()
-            .filter_map(|(node, it)| Some((*node, it.ages.as_ref()?)));
-        Timers::agreed(view, ages)
-    }
+    nodes.into_iter().zip(answers).filter_map(report).collect()
 }

@@ -9,11 +9,12 @@ use tokio::sync::{oneshot, watch};
 use crate::clock;
 use crate::cluster::control::fan_out::await_usual_handshakes;
 use crate::cluster::control::snapshot::ClusterSnapshot;
-use crate::cluster::control::{detection, driver};
+use crate::cluster::control::{driver, round};
 use crate::cluster::membership::Membership;
 use crate::cluster::nodes::ViewNodes;
-use crate::proto::membership::failover::{Detector, patience, poll_interval};
-use crate::proto::membership::transition::{Action, Goal, Transition};
+use crate::cluster::registry::NodeRegistry;
+use crate::proto::membership::failover::{Round, failure_timeout, poll_interval};
+use crate::proto::membership::transition::Action;
 use crate::proto::membership::view::View;
 use crate::proto::time::Instant;
 use crate::runtime::executor::Executor;
@@ -74,6 +75,7 @@ impl FirstStep {
     pub(crate) async fn send(
         view: &Arc<View>,
         members: ClusterSnapshot,
+        registry: &Arc<NodeRegistry>,
         executor: &Executor,
     ) -> Option<Self> {
         // Without a vote, a quarantine needs the reconciler's precautions (T9, T11).
@@ -81,7 +83,11 @@ impl FirstStep {
         if !members.can_vote(view) || !is_out_of_service && !may_move_keys(view, &members) {
             return None;
         }
-        let step = take_step(Arc::clone(view), members.for_members(view)?);
+        let step = take_step(
+            Arc::clone(view),
+            members.for_members(view)?,
+            Arc::clone(registry),
+        );
         let (on_sent, sent) = oneshot::channel();
         let (on_end, has_more) = oneshot::channel();
         executor.spawn(async move {
@@ -119,27 +125,17 @@ fn may_move_keys(view: &View, members: &ClusterSnapshot) -> bool {
 }
 
 /// Returns true if another step is due at once.
-async fn take_step(view: Arc<View>, members: ClusterSnapshot) -> bool {
-    let mut transition = Transition::new(Goal::Keep, Arc::clone(&view));
-    let mut detector = Detector::new(Arc::clone(&view));
-    let readmit = async {
-        driver::observe(&mut transition, &members.handles, &members).await;
-        let log = |it: &Action| driver::log(&view, it);
-        let stepped = driver::step(&mut transition, &members.handles, log).await;
-        stepped.is_ok_and(|it| it.has_more())
-    };
-    let detect = async {
-        if view.topology().failover() {
-            let mut polls = detection::member_polls(&view, &members);
-            detection::observe(&mut detector, &view, &members, &mut polls).await;
-        }
-    };
-    let (has_more, ()) = join(readmit, detect).await;
-    let now = clock::now();
-    transition.set_wanted_out(detector.verdict(now).out);
-    has_more
-        || detector.timer_update(now).is_some()
-        || matches!(transition.next(now, fresh_nonce), Ok(Action::Propose(_)))
+async fn take_step(view: Arc<View>, members: ClusterSnapshot, registry: Arc<NodeRegistry>) -> bool {
+    let mut round = Round::new(Arc::clone(&view));
+    driver::record(&mut round.transition, &members.handles, &members);
+    let log = |it: &Action| driver::log(&view, it);
+    let stepped = driver::step(&mut round.transition, &members.handles, log).await;
+    if stepped.is_ok_and(|it| it.has_more()) {
+        return true;
+    }
+    let outcome = round::run(&mut round, &members, &registry, |_| Instant::default()).await;
+    let next = round.transition.next(clock::now(), fresh_nonce);
+    outcome.has_more || matches!(next, Ok(Action::Propose(_)))
 }
 
 /// Makes a short job stay until the failover has begun, if its call fails on a member that cannot grant (K3).
@@ -176,7 +172,7 @@ async fn begin_failover(steps: &DueSteps) {
             .clone()
             .filter(|_| nodes.view.next().is_none());
         let starts = moves.into_iter().flatten().map(|it| it.starts_at);
-        let soon = clock::now() + patience(&nodes.view);
+        let soon = clock::now() + failure_timeout(&nodes.view);
         let Some(start) = starts.min().filter(|&it| it <= soon) else {
             return;
         };
@@ -195,5 +191,5 @@ fn deadline(nodes: &ViewNodes) -> Instant {
 }
 
 fn exit_deadline(nodes: &ViewNodes) -> Instant {
-    deadline(nodes) + patience(&nodes.view)
+    deadline(nodes) + failure_timeout(&nodes.view)
 }

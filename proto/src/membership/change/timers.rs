@@ -10,7 +10,7 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::membership::configuration::view::View;
-use crate::node::timer_table::Ages;
+use crate::node::timer_table::{Ages, TimerReport};
 use crate::quorum::majority;
 use crate::time::{Instant, certainly_passed, with_drift_margin};
 
@@ -40,6 +40,19 @@ impl Timers {
             Some((name.clone(), *ages.get(needed - 1)?))
         });
         (reported >= needed).then(|| Self(agreed.collect()))
+    }
+
+    /// Like [`agreed`](Self::agreed), for the answers to TIMERS of the members that have a steady clock.
+    pub fn from_reports(
+        view: &View,
+        reports: &[(NodeIndex, TimerReport)],
+        has_steady_clock: impl Fn(NodeIndex) -> bool,
+    ) -> Option<Self> {
+        let steady = reports.iter().filter(|(node, _)| has_steady_clock(*node));
+        Self::agreed(
+            view,
+            steady.filter_map(|(node, it)| Some((*node, it.ages.as_ref()?))),
+        )
     }
 
     /// Returns the time that the timer `name` has reached on a majority.

@@ -272,14 +272,31 @@ impl Transition {
 
     /// Returns the timers to start and read, unless this coordinator has read one for each running wait (M13).
     pub fn timer_update(&self, now: Instant) -> Option<TimerUpdate> {
+        let update = self.timers_running_at(now);
+        let is_due = update
+            .start
+            .iter()
+            .any(|it| self.timers.0.age(it).is_none());
+        (is_due && self.view.acceptors().len() > 1).then_some(update)
+    }
+
+    /// Returns the update that names the timer of each wait that has begun, so that no node drops it (N20).
+    pub(super) fn all_timers(&self) -> TimerUpdate {
+        self.timers_running_at(Instant::default())
+    }
+
+    fn timers_running_at(&self, now: Instant) -> TimerUpdate {
         let is_joint = self.joint_phase_end().is_some_and(|end| now < end);
         let joint = is_joint.then(|| joint_timer(&self.view));
-        let start: Vec<_> = self.readmission_timers(now).chain(joint).collect();
-        let is_due = start.iter().any(|it| self.timers.0.age(it).is_none());
-        (is_due && self.view.acceptors().len() > 1).then_some(TimerUpdate {
-            start,
+        TimerUpdate {
+            start: self.readmission_timers(now).chain(joint).collect(),
             stop: Vec::new(),
-        })
+        }
+    }
+
+    /// Returns the members' timers, and when they were read.
+    pub(super) fn timers(&self) -> (&Timers, Instant) {
+        (&self.timers.0, self.timers.1)
     }
 
     /// Records the members' timers, which were read before `now`.

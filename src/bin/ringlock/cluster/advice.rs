@@ -204,6 +204,7 @@ impl ClusterSnapshot<'_> {
         };
         advice.lost = lost_among(self, view.members());
         if self.view.is_some() && self.poll().can_vote(view) {
+            advice.is_automatic = self.health(config).needs_no_action;
             self.add_repairs(view, &mut advice);
             advice.add_removal(view);
             advice.replacement = replacement(self, view, &advice.lost);
@@ -289,8 +290,6 @@ impl ClusterSnapshot<'_> {
             let names = returning.join(" ");
             advice.run(format!("ringlock readmit {names} --wait"), READMITS);
         }
-        advice.is_automatic =
-            view.planned_next().is_none() && self.failover_outlook().needs_no_action();
         if view.topology().failover() && view.planned_next().is_none() && returning.is_empty() {
             self.add_failover(view, advice);
         }

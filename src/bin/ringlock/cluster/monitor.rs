@@ -84,7 +84,11 @@ impl Inspection<'_> {
     /// Polls the server again.
     async fn refreshed(self) -> Result<Self, NodeError> {
         let mut seen = read_state(self.inspector).await?;
-        (seen.refusal, seen.lock_denial) = (self.refusal, self.lock_denial);
+        // A user who may only read would fill the server's log of denials.
+        if self.lock_denial.is_none() {
+            seen.refusal = seen.inspector.refusal().await?;
+        }
+        seen.lock_denial = self.lock_denial;
         Ok(seen)
     }
 }

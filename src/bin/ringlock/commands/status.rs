@@ -10,17 +10,16 @@ use ringlock::proto::membership::view::View;
 use ringlock::{Config, OnDataLoss, parse_duration};
 use serde::Serialize;
 
-use self::outage::{Availability, Outage};
+use crate::cluster::availability::Outage;
 use crate::cluster::{
     Advice, Cluster, ClusterSnapshot, DATA_LOSS_WARNING, Inspection, SPLIT_ADVICE, State,
-    ViewState, format_address, is_split, key_prefix,
+    ViewState, format_address, is_split,
 };
 use crate::config_source::ConfigSource;
 use crate::output::{Exit, Failure, Output, millis, or_dash};
 use crate::table::{Table, table};
 
 pub(crate) mod hot;
-pub(crate) mod outage;
 mod permits;
 
 /// The bounds on the sampling time of `--hot`.
@@ -198,21 +197,13 @@ pub(crate) async fn run(
     let nodes = nodes(&snapshot);
     let unconfigured = snapshot.unconfigured();
     let shortfall = shortfall(config, &snapshot);
-    let mut service = availability(&snapshot, &nodes);
-    if let Some(caveat) = caveat(&snapshot, &nodes, shortfall.is_some()) {
-        service.summary += &format!("; {caveat}");
-    }
-    let meaning = service.human();
+    let health = snapshot.health(config);
+    let meaning = health.availability.human();
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());
     let failover = snapshot.view.as_ref().and_then(Failover::from_view);
     let mut advice = snapshot.advice(config);
-    let steps = [
-        warnings(config, &snapshot),
-        advice.views.clone(),
-        advice.lines(),
-    ]
-    .concat();
+    let steps = [health.warnings, advice.views.clone(), advice.lines()].concat();
     for command in advice.commands_mut() {
         *command = source.qualify(command);
     }
@@ -223,7 +214,7 @@ pub(crate) async fn run(
         None
     };
     let status = Status {
-        summary: service.summary,
+        summary: health.availability.summary,
         view: view.map(|view| view.to_string()),
         epoch: view.map(|view| view.epoch),
         epoch_ahead_until: snapshot.epoch_ahead_until(),
@@ -237,7 +228,7 @@ pub(crate) async fn run(
         nodes,
         unconfigured,
         shortfall,
-        outages: service.outages,
+        outages: health.availability.outages,
         joint,
         failover,
         permits,
@@ -268,58 +259,6 @@ fn shortfall(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Option<Shortfal
             shortfall.remedy()
         },
     })
-}
-
-fn availability(snapshot: &ClusterSnapshot<'_>, nodes: &[Node]) -> Availability {
-    let out = nodes.iter().filter(|node| node.state.is_unavailable());
-    let out = out.filter(|node| !snapshot.serves_elsewhere(&node.node));
-    let out: BTreeSet<&str> = out.map(|node| &*node.node).collect();
-    let knowledge = snapshot.view_state();
-    match &snapshot.view {
-        Some(view) => Availability::new(view, &out),
-        None => Availability {
-            summary: match snapshot.served_elsewhere() {
-                Some(summary) => summary,
-                None if knowledge == ViewState::None && snapshot.is_forcing() => {
-                    "no key can be locked yet, because a force has not finished".into()
-                }
-                None => without_view(&knowledge),
-            },
-            outages: Vec::new(),
-        },
-    }
-}
-
-/// Returns a problem that the share of available keys does not show.
-fn caveat(
-    snapshot: &ClusterSnapshot<'_>,
-    nodes: &[Node],
-    has_shortfall: bool,
-) -> Option<&'static str> {
-    if is_split(snapshot) {
-        return Some("the servers belong to more than one cluster, so a key can have two holders");
-    }
-    if has_shortfall {
-        return Some("a router with this configuration cannot connect");
-    }
-    let view = snapshot.view.as_ref()?;
-    let is_denied =
-        |node: &Node| node.state == State::Denied && view.index_of(&node.node).is_some();
-    nodes
-        .iter()
-        .any(is_denied)
-        .then_some("a member that denies access can keep new processes from connecting")
-}
-
-/// Returns the differences between `config` and the view that can give a key two holders, and the risk of a
-/// further failure.
-fn warnings(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Vec<String> {
-    let view = snapshot.view.as_ref();
-    let conflict = view.and_then(|it| key_prefix::conflict(config, it.topology()));
-    let mut warnings = snapshot.unrecorded_moves();
-    warnings.extend(conflict.map(|it| format!("warning: {it}")));
-    warnings.extend(snapshot.failover_outlook().warning());
-    warnings
 }
 
 fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
@@ -445,24 +384,6 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
 
     text += &status.hot.as_ref().map_or_else(String::new, hot::human);
     steps.iter().fold(text, |text, step| text + "\n" + step)
-}
-
-/// Explains why no view is known, and whether keys can be locked.
-pub(crate) fn without_view(knowledge: &ViewState) -> String {
-    match knowledge {
-        ViewState::Unreadable { views } => format!(
-            "it is unknown whether keys can be locked: view {} is served, but this program cannot read its format version, or its servers are unsuitable for locks: see `ringlock doctor`",
-            views.join(", ")
-        ),
-        ViewState::Unknown { silent } => format!(
-            "it is unknown whether keys can be locked, because no view is known: {} could not be queried, and no other node serves one",
-            silent.join(", ")
-        ),
-        ViewState::Served | ViewState::None => {
-            "no key can be locked yet, because no node is serving: the cluster is new, or its servers restarted, lost their data or were replaced by replicas; a router without init = \"never\" bootstraps it, unless `ringlock doctor` reports a problem"
-                .into()
-        }
-    }
 }
 
 fn mebibytes(bytes: u64) -> String {

@@ -85,6 +85,13 @@ impl ChangeObserver {
             Ok(Action::Send(_)) => (describe_phase(&Phase::Settling), None),
             _ => (NEXT.into(), None),
         };
+        // A failover has one countdown: that of its nodes.
+        let (outlook, view) = (snapshot.failover_outlook(), self.transition.view());
+        let moving = view.members().filter(|it| view.is_moving(&it.name));
+        let remaining = match view.is_automatic_change() {
+            true => moving.filter_map(|it| outlook.time_left(&it.name)).max(),
+            false => remaining,
+        };
         self.whole = self.whole.max(remaining.unwrap_or_default());
         let progress = |left: Duration| 1.0 - left.as_secs_f64() / self.whole.as_secs_f64();
         Change {

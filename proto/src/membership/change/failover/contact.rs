@@ -5,6 +5,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::membership::configuration::view::View;
 use crate::membership::planned_restart::seal::has_all_entries;
 use crate::node::message::{NodeError, NodeErrorKind, NodeState, NodeStatus};
+use crate::time::Instant;
 
 /// Whether a member can grant locks, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -35,21 +36,23 @@ impl Contact {
 }
 
 /// The result of one poll of a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberPoll {
     /// Whether it can grant.
     pub contact: Contact,
     /// Changes with each restart and each loss of data.
-    pub life: Option<u64>,
+    pub incarnation: Option<u64>,
+    /// When the last request that it has answered was sent. Its silence counts from then at the earliest.
+    pub replied_at: Instant,
+    /// It has recently refused a request.
+    pub is_suspected: bool,
+    /// Its timers do not count (M13).
+    pub was_clock_stepped: bool,
+    /// It does not accept writes at its address in the view, but was polled at another.
+    pub has_moved: bool,
 }
 
 impl MemberPoll {
-    /// A poll without an answer.
-    pub const SILENT: Self = Self {
-        contact: Contact::Silent,
-        life: None,
-    };
-
     /// Classifies the answer to STATUS of the member that has the nonce `listed`.
     pub fn new(answer: Result<&NodeStatus, &NodeError>, listed: &str) -> Self {
         let contact = match answer.map(|it| (it.served(), it.nonce.as_deref())) {
@@ -62,15 +65,22 @@ impl MemberPoll {
             _ => Contact::Unusable,
         };
         let status = answer.ok().filter(|it| it.standing() != NodeState::Absent);
-        let life = status.and_then(|it| {
+        let incarnation = status.and_then(|it| {
             let text = format!("{} {}", it.nonce.as_ref()?, it.incarnation);
             Some(xxh3_64(text.as_bytes()))
         });
-        Self { contact, life }
+        Self {
+            contact,
+            incarnation,
+            replied_at: Instant::default(),
+            is_suspected: false,
+            was_clock_stepped: false,
+            has_moved: false,
+        }
     }
 
     /// Records that the server accepts no writes.
-    pub fn refuse_writes(&mut self) {
+    pub(super) fn refuse_writes(&mut self) {
         self.contact = match self.contact {
             Contact::Serving => Contact::Refusing,
             Contact::Empty => Contact::Unusable,
@@ -79,12 +89,11 @@ impl MemberPoll {
     }
 
     /// Returns true if the rules need the members' timers to decide about this member, which is `name`.
-    /// `is_suspected` tells whether it has recently refused a request.
-    pub fn needs_timers(self, view: &View, name: &str, is_suspected: bool) -> bool {
+    pub(super) fn needs_timers(self, view: &View, name: &str) -> bool {
         if view.out().contains(name) {
             view.is_moving(name) || !self.contact.fails()
         } else {
-            view.is_moving(name) || self.contact != Contact::Serving || is_suspected
+            view.is_moving(name) || self.contact != Contact::Serving || self.is_suspected
         }
     }
 }

@@ -4,53 +4,61 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::MEMORY;
 use crate::membership::change::timers::Timers;
 use crate::node::timer_table::TimerUpdate;
 
-/// How long a restart or an outage counts against a member.
-pub(super) const FAILURE_MEMORY: Duration = Duration::from_secs(3600);
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// A router wanted the member out. The id is the epoch of its view.
-    Alarm,
-    /// A router wanted the member back. The id is the epoch of its view.
+    /// A router began to take the member out. The id is the epoch of its view.
+    Failover,
+    /// The member was last seen returning. The id is the epoch of the view before that change.
     Return,
-    /// A server answered for the member after a failure. The id is its life.
-    Life,
+    /// A server answered for the member after a failure. The id is its incarnation.
+    Incarnation,
     /// That server has had no keys since.
-    Rest,
+    HoldDown,
+    /// A router found the member serving, although another had missed it. The id is 0.
+    Reached,
 }
 
 impl Kind {
     /// Returns how the names of this kind begin for the member `name`.
-    pub(super) fn prefix(self, name: &str) -> String {
-        let kind = match self {
-            Self::Alarm => "alarm",
+    fn prefix(self, name: &str) -> String {
+        let stored = match self {
+            Self::Failover => "alarm",
             Self::Return => "return",
-            Self::Life => "life",
-            Self::Rest => "rest",
+            Self::Incarnation => "life",
+            Self::HoldDown => "rest",
+            Self::Reached => "reached",
         };
-        format!("{:x}:{kind}:", xxh3_64(name.as_bytes()))
+        format!("{:x}:{stored}:", xxh3_64(name.as_bytes()))
+    }
+}
+
+/// Returns the change that drops the failures of these members from the record, once an operator has
+/// repaired them.
+pub fn forget_failures<'a>(names: impl IntoIterator<Item = &'a String>) -> TimerUpdate {
+    let kinds = [Kind::Failover, Kind::Return, Kind::Incarnation];
+    let prefixes = |name: &String| kinds.map(|it| it.prefix(name));
+    TimerUpdate {
+        start: Vec::new(),
+        stop: names.into_iter().flat_map(prefixes).collect(),
     }
 }
 
 pub(super) struct Record<'a> {
-    timers: &'a Timers,
-    member: &'a str,
+    pub(super) timers: &'a Timers,
+    pub(super) member: &'a str,
 }
 
-impl<'a> Record<'a> {
-    pub(super) fn new(timers: &'a Timers, member: &'a str) -> Self {
-        Self { timers, member }
-    }
-
+impl Record<'_> {
     /// The period keeps one name from being a prefix of another.
     fn name(&self, kind: Kind, id: u64) -> String {
         format!("{}{id}.", kind.prefix(self.member))
     }
 
-    fn all(&self, kind: Kind) -> impl Iterator<Item = (&'a str, Duration)> + use<'a> {
+    fn all(&self, kind: Kind) -> impl Iterator<Item = (&str, Duration)> {
         self.timers.with_prefix(&kind.prefix(self.member))
     }
 
@@ -58,16 +66,17 @@ impl<'a> Record<'a> {
         self.timers.age(&self.name(kind, id))
     }
 
-    pub(super) fn start(&self, update: &mut TimerUpdate, kind: Kind, id: u64) {
-        if self.age(kind, id).is_none() {
-            update.start.push(self.name(kind, id));
-        }
+    pub(super) fn youngest(&self, kind: Kind) -> Option<Duration> {
+        self.all(kind).map(|(_, age)| age).min()
     }
 
-    pub(super) fn stop(&self, update: &mut TimerUpdate, kind: Kind, id: u64) {
-        if self.age(kind, id).is_some() {
-            update.stop.push(self.name(kind, id));
-        }
+    pub(super) fn start(&self, update: &mut TimerUpdate, kind: Kind, id: u64) {
+        update.start.push(self.name(kind, id));
+    }
+
+    pub(super) fn restart(&self, update: &mut TimerUpdate, kind: Kind, id: u64) {
+        update.stop.push(self.name(kind, id));
+        self.start(update, kind, id);
     }
 
     pub(super) fn stop_all(&self, update: &mut TimerUpdate, kind: Kind) {
@@ -76,43 +85,28 @@ impl<'a> Record<'a> {
         }
     }
 
-    pub(super) fn recent_lives(&self) -> usize {
-        let lives = self.all(Kind::Life);
-        lives.filter(|&(_, age)| age < FAILURE_MEMORY).count()
+    /// Returns the ages of the member's recent servers, youngest first.
+    pub(super) fn incarnations(&self) -> Vec<Duration> {
+        let mut ages: Vec<_> = self.all(Kind::Incarnation).map(|(_, age)| age).collect();
+        ages.retain(|&age| age < MEMORY);
+        ages.sort_unstable();
+        ages
     }
 
-    /// Returns how many returns in a row have begun.
-    pub(super) fn returns(&self) -> usize {
-        let changes = self.last_changes(0);
-        changes.iter().filter(|it| it.1 == Kind::Return).count()
-    }
-
-    /// For a member that is in at `epoch`, returns how many of its changes in a row were rolled back, and
-    /// the age of the last change.
-    pub(super) fn rollbacks(&self, epoch: u32) -> Option<(u32, Duration)> {
-        let changes = self.last_changes(epoch);
-        let &(age, kind) = changes.first()?;
-        // The last return has succeeded.
-        Some((changes.len() as u32 - u32::from(kind == Kind::Return), age))
-    }
-
-    /// Returns the latest changes in the same direction, youngest first, without one that is about to
-    /// begin in `epoch`. A restart shows that the failures before it were real, so those do not count.
-    fn last_changes(&self, epoch: u32) -> Vec<(Duration, Kind)> {
-        let mut lives: Vec<_> = self.all(Kind::Life).map(|(_, age)| age).collect();
-        lives.sort_unstable();
-        let restarted = lives.get(1).map_or(Duration::MAX, |_| lives[0]);
+    /// Returns the recent changes, youngest first, without one that is about to begin in `epoch`. A
+    /// restart shows that the failures before it were the server's own, so those do not count.
+    pub(super) fn changes(&self, epoch: u32) -> Vec<(Duration, Kind)> {
+        let memory = match self.incarnations()[..] {
+            [restart, _, ..] => restart,
+            _ => MEMORY,
+        };
         let mut changes = Vec::new();
-        for kind in [Kind::Alarm, Kind::Return] {
+        for kind in [Kind::Failover, Kind::Return] {
             let pending = self.name(kind, epoch.into());
-            let past = self
-                .all(kind)
-                .filter(|&(name, age)| name != pending && age < restarted);
+            let past = self.all(kind).filter(|it| it.0 != pending && it.1 < memory);
             changes.extend(past.map(|(_, age)| (age, kind)));
         }
         changes.sort_unstable();
-        let same = changes.iter().take_while(|it| it.1 == changes[0].1).count();
-        changes.truncate(same);
         changes
     }
 }

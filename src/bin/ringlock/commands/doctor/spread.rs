@@ -33,7 +33,7 @@ pub(crate) fn check(topology: &Topology, report: &mut Report) {
 }
 
 /// Reports the nodes that are out, and recommends automatic failover if a dead node would block keys.
-pub(crate) fn check_failover(view: &View, outlook: &FailoverOutlook, report: &mut Report) {
+pub(crate) fn check_failover(view: &View, outlook: &FailoverOutlook<'_>, report: &mut Report) {
     const CHECK: &str = "ring failover";
     let topology = view.target();
     let is_sharded = topology.replicas == 1 || topology.overrides.iter().any(|it| it.replicas == 1);

@@ -98,6 +98,7 @@ fn main(overview: &Overview, ring: &Markup) -> Markup {
                 h1 { "ringlock" }
                 p.well[healthy].bad[!healthy] { (summary) }
             }
+            @for warning in &overview.warnings { p.waits { (warning) } }
             @if let Some(change) = &overview.change { (change_section(change)) }
             section.ring {
                 (ring)
@@ -182,7 +183,7 @@ fn nodes_table(overview: &Overview) -> Markup {
                 th.number { "attempts/s" }
                 th.number { "share" }
                 th.number.minor { "ring share" }
-                th.number { "locks" }
+                th.number { "expiring keys" }
                 th.number.minor { "awaited" }
                 th.number.minor { "round trip" }
                 th.number.minor { "commands/s" }

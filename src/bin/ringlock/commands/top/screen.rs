@@ -46,7 +46,7 @@ impl Order {
             Self::Name => "name",
             Self::State => "state",
             Self::Attempts => "attempts",
-            Self::Locks => "locks",
+            Self::Locks => "expiring",
         }
     }
 }
@@ -83,8 +83,8 @@ const NODES: [Column<Node>; 10] = [
         let is_hot = if node.load.is_hot { " HOT" } else { "" };
         percent(node.load.share) + is_hot
     }),
-    number("LOCKS", 6, |node| count(node.locks.map(|n| n as f64))),
-    number("AWAITED", 10, |node| {
+    number("EXPIRING", 8, |node| count(node.locks.map(|n| n as f64))),
+    number("AWAITED", 8, |node| {
         count(node.watched_keys.map(|n| n as f64))
     }),
     number("ROUND TRIP", 10, |node| milliseconds(node.round_trip_ms)),
@@ -282,6 +282,7 @@ fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
         .map(|(name, figure)| format!("{figure} {name}"));
     [
         styled(&overview.summary, Style::new().bold().fg(color), width),
+        styled(&overview.warnings.join("\n"), Style::new().yellow(), width),
         styled(&totals.join(", "), Style::new(), width),
         styled(&overview.view_summary(), Style::new().dim(), width),
     ]
@@ -445,6 +446,7 @@ mod tests {
         };
         let overview = Overview {
             summary: "33.3 % of the keys cannot be locked: 1 of 3 nodes is unavailable".into(),
+            warnings: Vec::new(),
             view: Some("2:0123456789abcdef0123456789abcdef".into()),
             knowledge: ViewState::Served,
             nodes: vec![
@@ -474,16 +476,16 @@ mod tests {
     fn it_fits_a_terminal_of_80_columns() {
         let expected = "\
 33.3 % of the keys cannot be locked: 1 of 3 nodes is unavailable
-1.50k attempts/s, - commands/s, 24.0k lock entries, 6 awaited
+1.50k attempts/s, - commands/s, 24.0k expiring keys, 6 awaited
 2 of 3 nodes serve view 2:0123456789abcdef0123456789abcdef
 change since epoch 2: add node d
 using both replica sets until old leases expire
 12s at most ━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌╌
 
-NODE       STATE       ATTEMPTS/S     SHARE  LOCKS    AWAITED ROUND TRIP   RING
-a          serving            300      20 %  12.0k          3    0.21 ms   33 %
-b          serving          1.20k  80 % HOT  12.0k          3    0.21 ms   33 %
-c          unreachable          -         -      -          -          -   33 %
+NODE       STATE       ATTEMPTS/S     SHARE EXPIRING  AWAITED ROUND TRIP   RING
+a          serving            300      20 %    12.0k        3    0.21 ms   33 %
+b          serving          1.20k  80 % HOT    12.0k        3    0.21 ms   33 %
+c          unreachable          -         -        -        -          -   33 %
 c: it does not answer
 
 KEY                            CHANGES    LEFT HOLDER               ON

@@ -17,9 +17,9 @@ if stored:sub(1, #header) ~= header then stored = header end
 local is_named, is_running, lines = {}, {}, {}
 for name in ARGV[3]:gmatch('%S+') do is_named[name] = true end
 for started, name in stored:sub(#header + 1):gmatch('(%d+) (%S+)') do
-  local is_kept = now < started + MAX_AGE
+  local is_kept = ARGV[3] == '' or is_named[name] or now < started + MAX_AGE
   for prefix in ARGV[4]:gmatch('%S+') do is_kept = is_kept and name:sub(1, #prefix) ~= prefix end
-  if is_kept or is_named[name] then
+  if is_kept then
     lines[#lines + 1], is_running[name] = started .. ' ' .. name, true
   end
 end

@@ -17,12 +17,19 @@ pub(crate) struct Availability {
     /// A one-sentence summary.
     pub(crate) summary: String,
     /// The details for each affected key prefix.
-    pub(super) outages: Vec<Outage>,
+    pub(crate) outages: Vec<Outage>,
 }
 
 impl Availability {
-    pub(crate) fn new(view: &View, out: &BTreeSet<&str>) -> Self {
-        let mut outages = outages(view, out);
+    /// Creates the availability of a cluster whose view is unknown.
+    pub(super) fn unknown(summary: String) -> Self {
+        let outages = Vec::new();
+        Self { summary, outages }
+    }
+
+    /// `out` are the members that grant nothing, and `silent` those of them that do not confirm the view.
+    pub(super) fn new(view: &View, out: &BTreeSet<&str>, silent: &BTreeSet<&str>) -> Self {
+        let mut outages = outages(view, out, silent);
         let lost = view.members().filter(|node| out.contains(&*node.name));
         let lost = lost.count();
         let verb = if lost == 1 { "is" } else { "are" };
@@ -50,14 +57,23 @@ impl Availability {
         Self { summary, outages }
     }
 
+    /// Returns true if no key can be locked.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.summary.starts_with("no key")
+    }
+
     /// Formats the summary and any details that it does not cover.
-    pub(super) fn human(&self) -> String {
+    pub(crate) fn human(&self) -> String {
         let mut text = self.summary.clone();
         let is_stopped = self
             .outages
             .iter()
             .all(|outage| outage.blocked > FULL_SHARE_THRESHOLD);
-        for outage in self.outages.iter().filter(|_| !is_stopped) {
+        for outage in self
+            .outages
+            .iter()
+            .filter(|_| !is_stopped && !self.is_stopped())
+        {
             if !outage.prefix.is_empty() || outage.weakened > 0.0 {
                 let _ = write!(text, "\n{}", human(outage));
             }
@@ -68,7 +84,7 @@ impl Availability {
 
 /// The effect of unavailable nodes on the keys of one prefix.
 #[derive(Debug, PartialEq, Serialize)]
-pub(super) struct Outage {
+pub(crate) struct Outage {
     /// The key prefix; empty for keys without an override.
     prefix: String,
     replicas: usize,
@@ -87,8 +103,8 @@ impl Outage {
 
 /// Returns the outage for every prefix, including unaffected ones. During a membership change a key
 /// needs both topologies, so the larger outage is reported.
-fn outages(view: &View, out: &BTreeSet<&str>) -> Vec<Outage> {
-    let is_up = |node| !out.contains(&*view.member(node).name);
+fn outages(view: &View, out: &BTreeSet<&str>, silent: &BTreeSet<&str>) -> Vec<Outage> {
+    let is_up = |node| !silent.contains(&*view.member(node).name);
     let mut found: Vec<Outage> = Vec::new();
     for side @ (topology, _) in view.sides() {
         let overrides = topology.overrides.iter();
@@ -173,12 +189,12 @@ mod tests {
         let topology = text.parse::<Config>().unwrap().layout();
         let nonces = ["a", "b", "c"].map(|name| (name.to_owned(), name.into()));
         let view = View::stable(1, topology, &nonces.into()).unwrap();
-        let well = Availability::new(&view, &BTreeSet::new());
+        let well = Availability::new(&view, &BTreeSet::new(), &BTreeSet::new());
         assert_eq!(
             (&*well.summary, &well.outages[..]),
             ("all keys can be locked", &[][..])
         );
-        let one_is_out = Availability::new(&view, &["b"].into());
+        let one_is_out = Availability::new(&view, &["b"].into(), &["b"].into());
         let [single, quorum] = &one_is_out.outages[..] else {
             panic!("one for each prefix");
         };
@@ -195,7 +211,7 @@ mod tests {
         assert_eq!((single.weakened, quorum.blocked), (0.0, 0.0));
         assert!((quorum.weakened - 1.0).abs() < 1e-9, "{quorum:?}");
         // One node of three cannot confirm that the view is current.
-        let both = Availability::new(&view, &["a", "b"].into());
+        let both = Availability::new(&view, &["a", "b"].into(), &["a", "b"].into());
         assert_eq!(
             both.human(),
             "no key can be locked: 2 of 3 nodes are unavailable"

@@ -1,0 +1,131 @@
+//! The one assessment of a cluster's health, which `status`, `top` and the status page all show.
+
+use std::collections::BTreeSet;
+
+use ringlock::proto::membership::decision::{Decision, Refusal};
+use ringlock::proto::membership::view::View;
+use ringlock::proto::quorum::majority;
+use ringlock::{Config, NodeErrorKind};
+
+use super::availability::Availability;
+use super::{ClusterSnapshot, State, ViewState, is_split, key_prefix};
+
+/// What one snapshot says about a cluster as a whole.
+pub(crate) struct Health {
+    /// Which keys can be locked.
+    pub(crate) availability: Availability,
+    /// The risks that the summary does not show.
+    pub(crate) warnings: Vec<String>,
+    /// Whether keys are affected or moving, and routers take care of all of that.
+    pub(crate) needs_no_action: bool,
+}
+
+impl ClusterSnapshot<'_> {
+    /// Assesses the cluster for processes that use `config`.
+    pub(crate) fn health(&self, config: &Config) -> Health {
+        let Some(view) = &self.view else {
+            let mut availability = Availability::unknown(self.summary_without_view());
+            availability.summary.extend(self.caveat(config));
+            return Health {
+                availability,
+                warnings: Vec::new(),
+                needs_no_action: false,
+            };
+        };
+        let (mut unavailable, mut silent) = (BTreeSet::new(), BTreeSet::new());
+        for (report, (state, _)) in self.server_reports.iter().zip(self.states()) {
+            let name = &*report.name;
+            if state.is_unavailable() && !self.serves_elsewhere(name) && self.is_member(name) {
+                unavailable.insert(name);
+                // A server that refuses writes still confirms the view that it has.
+                let has_view = report
+                    .seen
+                    .as_ref()
+                    .is_ok_and(|it| it.serving() == Some(view.id()));
+                silent.extend((state != State::Refusing || !has_view).then_some(name));
+            }
+        }
+        let mut availability = Availability::new(view, &unavailable, &silent);
+        let mut warnings = self.unrecorded_moves();
+        let conflict = key_prefix::conflict(config, view.topology());
+        warnings.extend(conflict.map(|it| format!("warning: {it}")));
+        if !availability.is_stopped() {
+            warnings.extend(last_margin(view, unavailable.len(), silent.len()));
+        }
+        if config.router.failover && !view.target().failover() {
+            warnings.push("warning: the configuration has failover = true, but the cluster has it off: apply `ringlock plan failover on`".into());
+        }
+        let (refusal, caveat) = (self.connect_refusal(config), self.caveat(config));
+        let needs_no_action = self.failover_outlook().will_heal
+            && refusal.is_none()
+            && caveat.is_none()
+            && self.elsewhere.is_empty();
+        if let Some(refusal) = refusal.filter(|_| !availability.is_stopped()) {
+            availability.summary = refusal;
+        }
+        availability.summary.extend(caveat);
+        Health {
+            availability,
+            warnings,
+            needs_no_action,
+        }
+    }
+
+    /// Returns the summary for a member that makes every connect fail.
+    fn connect_refusal(&self, config: &Config) -> Option<String> {
+        let Decision::Refuse(Refusal::Unusable((name, error))) = self.decision(config) else {
+            return None;
+        };
+        let why = match error.kind() {
+            NodeErrorKind::Denied => "denies access",
+            _ => "is unsuitable",
+        };
+        Some(format!(
+            "no key can be locked by a new process with this configuration: node {name} {why}"
+        ))
+    }
+
+    /// Returns a problem that the share of available keys does not show, to be appended to the summary.
+    fn caveat(&self, config: &Config) -> Option<&'static str> {
+        if is_split(self) {
+            return Some(
+                "; the servers belong to more than one cluster, so a key can have two holders",
+            );
+        }
+        let shortfall = self.shortfall(config);
+        shortfall.map(|_| "; a router with this configuration cannot connect")
+    }
+
+    /// Explains why no view is known, and whether keys can be locked.
+    fn summary_without_view(&self) -> String {
+        self.served_elsewhere().unwrap_or_else(|| match self.view_state() {
+            ViewState::None if self.is_forcing() => {
+                "no key can be locked yet, because a force has not finished".into()
+            }
+            ViewState::Unreadable { views } => format!(
+                "it is unknown whether keys can be locked: view {} is served, but this program cannot read its format version, or its servers are unsuitable for locks: see `ringlock doctor`",
+                views.join(", ")
+            ),
+            ViewState::Unknown { silent } => format!(
+                "it is unknown whether keys can be locked, because no view is known: {} could not be queried, and no other node serves one",
+                silent.join(", ")
+            ),
+            ViewState::Served | ViewState::None => {
+                "no key can be locked yet, because no node is serving: the cluster is new, or its servers restarted, lost their data or were replaced by replicas; a router without init = \"never\" bootstraps it, unless `ringlock doctor` reports a problem"
+                    .into()
+            }
+        })
+    }
+}
+
+/// Warns if no further member may fail. The `silent` ones among the `unavailable` do not confirm the view.
+fn last_margin(view: &View, unavailable: usize, silent: usize) -> Option<String> {
+    let (all, topology) = (view.len(), view.topology());
+    let overrides = topology.overrides.iter().map(|it| it.replicas);
+    let fewest_replicas = overrides.fold(topology.replicas, usize::min);
+    let is_last =
+        all - silent <= view.confirming() || all - unavailable <= majority(fewest_replicas);
+    (unavailable > 0 && is_last).then(|| {
+        format!("warning: with {unavailable} of {all} nodes unavailable, one more failure or restart would stop every key")
+    })
+}
