@@ -153,6 +153,11 @@ impl Process {
             (found - said).abs() <= tolerance,
             "{case}: {found} are blocked: {first:?}\n{text}"
         );
+        let is_promised = text.contains("take its keys") || text.contains("keys fail over");
+        assert!(
+            self.router.is_some() || !is_promised,
+            "{case}: no process connects\n{text}"
+        );
         let promise = errors.iter().find(|it| it.contains("its keys"));
         assert!(
             promise.is_none() || text.contains("its keys"),

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use ringlock::NodeErrorKind::{Denied, Unsuitable};
 use ringlock::proto::escape::shell_quote;
 use ringlock::proto::membership::failover::{Delay, MemberPoll, Move, Round};
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::timer_table::TimerReport;
 use ringlock::proto::time::Instant;
 
-use crate::cluster::ClusterSnapshot;
+use crate::cluster::{ClusterSnapshot, ServerReport};
 use crate::output::span;
 
 /// The time of the snapshot. It is later than any timer is old.
@@ -55,6 +56,22 @@ impl ClusterSnapshot<'_> {
                     },
                 ));
             }
+        }
+        // No new router connects beside such a member, and a running one may have other credentials.
+        let is_refused = |it: &ServerReport<'_>| {
+            it.observation().status.is_err_and(|error| {
+                matches!(error.kind(), Denied | Unsuitable) && !error.is_replica()
+            })
+        };
+        if self
+            .server_reports
+            .iter()
+            .any(|it| self.is_member(&it.name) && is_refused(it))
+        {
+            return FailoverOutlook {
+                view: Some(view),
+                ..FailoverOutlook::default()
+            };
         }
         let mut round = Round::new(view.clone().into());
         round.begin(NOW, NOW, polls);
