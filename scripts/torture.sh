@@ -20,7 +20,8 @@
 # starves, and nothing leaks. It keeps no history.
 #
 # The preset `shards` has automatic failover on, with short jobs, servers that cannot grant, a stepped clock and one-sided
-# partitions, in rounds of about a minute. It keeps no history either.
+# partitions, in rounds of about a minute. It keeps no history either. TORTURE_CLI adds a router of another
+# version.
 #
 # The deployment presets mix `ringlock exec` jobs and these events with kills, flushes,
 # pauses and network faults. They check exclusion, fence order and recovery at the end.

@@ -15,7 +15,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ringlock::Router;
 use ringlock::node::redis::{RedisNode, RedisOptions};
+use ringlock::proto::membership::failover::forget_failures;
 use ringlock::proto::membership::transition::{Action, Goal, Transition, adopt};
+use ringlock::proto::node::message::Request;
 use ringlock::rebalancer::View;
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::shim::{self, Shim};
@@ -84,6 +86,7 @@ pub(crate) async fn run(settings: &Settings) {
         round
             .inject_random_faults(StdRng::seed_from_u64(seed))
             .await;
+        round.forget_failures().await;
         round.wait_until_home().await;
         grants += round.holds.verdict().assert_safe();
         seed = seed.wrapping_add(1);
@@ -110,6 +113,31 @@ async fn connect_router(urls: &[String]) -> ringlock::Result<Router> {
     builder.connect().await
 }
 
+/// Keeps a router of another version in the fleet, as a service or as short jobs. It takes part in every
+/// decision, but its own lock is not checked.
+async fn run_commands(cli: String, urls: Vec<String>, has_jobs: bool) {
+    let seconds = if has_jobs { "0" } else { "600" };
+    let node = |(index, url)| format!("[[node]]\nname = '{}'\nurl = '{url}'\n", name(index));
+    let nodes: String = urls.iter().enumerate().map(node).collect();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(
+        &file,
+        format!("[router]\nttl = '3s'\ninit = 'never'\n{nodes}"),
+    )
+    .unwrap();
+    loop {
+        let mut command = tokio::process::Command::new(&cli);
+        command.args(["exec", "-n", "other", "--", "sleep", seconds]);
+        let done = command
+            .env("RINGLOCK_CONFIG", file.path())
+            .kill_on_drop(true)
+            .output();
+        let done = done.await.unwrap();
+        assert_ne!(done.status.code(), Some(2), "{done:?}");
+        sleep(TTL / 3).await;
+    }
+}
+
 impl Round {
     async fn start(nodes: usize, has_jobs: bool) -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -132,11 +160,14 @@ impl Round {
         for own in &urls {
             routers.push(connect_router(own).await.unwrap());
         }
-        let (holds, load) = if has_jobs {
+        let other_version = std::env::var("TORTURE_CLI").ok();
+        let other_version = other_version.map(|cli| run_commands(cli, urls[0].clone(), has_jobs));
+        let (holds, mut load) = if has_jobs {
             Holds::start_jobs(&routers[0], urls)
         } else {
             Holds::start(&routers)
         };
+        other_version.map(|it| load.spawn(it));
         drop(routers);
         let round = Self {
             servers,
@@ -208,6 +239,20 @@ impl Round {
         })
         .await;
         self.holds.wait_for_every_key(STEP_TIMEOUT).await;
+    }
+
+    /// Does what `ringlock readmit NODE` does first. A node with many failures would stay out for twenty minutes.
+    async fn forget_failures(&self) {
+        self.holds.wait_for_every_key(STEP_TIMEOUT).await;
+        let names: Vec<_> = (0..self.servers.len()).map(name).collect();
+        for server in &self.servers {
+            let server = connect(&server.url());
+            if let Some(view) = node::status(&server).await.served() {
+                let update = Box::new(forget_failures(&names));
+                let request = Request::Timers { view, update };
+                node::ask(&server, request, STEP_TIMEOUT).await.unwrap();
+            }
+        }
     }
 
     /// Has up to two faults at a time, on different nodes. Steps no clock, which is unsafe while a server grants.

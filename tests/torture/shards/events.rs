@@ -82,8 +82,10 @@ impl Round {
         let (since, time) = (Instant::now(), if has_jobs { 10 * TTL } else { 4 * TTL });
         self.wait_for_view("the link has been broken for a while", |view| {
             assert!(view.out().is_empty(), "a healthy node went out");
-            assert!(view.id().epoch <= epoch + 4, "more than two alarms");
-            view.id().epoch == epoch + 4 && since.elapsed() > time
+            // K7: a service vouches for the node, while jobs use up its free changes.
+            let used = view.id().epoch - epoch;
+            assert!(used <= if has_jobs { 8 } else { 4 }, "too many rollbacks");
+            used > 0 && view.next().is_none() && since.elapsed() > time
         })
         .await;
         self.set(Fault::BadLink, 0, false);

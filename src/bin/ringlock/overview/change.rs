@@ -89,7 +89,10 @@ impl ChangeObserver {
         let (outlook, view) = (snapshot.failover_outlook(), self.transition.view());
         let moving = view.members().filter(|it| view.is_moving(&it.name));
         let remaining = match view.is_automatic_change() {
-            true => moving.filter_map(|it| outlook.time_left(&it.name)).max(),
+            true => {
+                let left = moving.filter_map(|it| outlook.time_left(&it.name)).max();
+                left.map(|it| Duration::from_secs(it.as_secs() + 1))
+            }
             false => remaining,
         };
         self.whole = self.whole.max(remaining.unwrap_or_default());
