@@ -16,7 +16,7 @@ use crate::node::{Node, ReplyTimeout, ReplyTo, Sink};
 use crate::proto::confirmation::{Confirmations, Probe};
 use crate::proto::lease::{EPOCH_RENEWAL_THRESHOLD, Key, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
-use crate::proto::membership::failover::{Move, may_fail_over};
+use crate::proto::membership::failover::{Delay, Move, may_fail_over};
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
@@ -419,9 +419,15 @@ impl ViewNodes {
         let name = &*self.handle(node).name;
         let moves = self.moves.lock();
         let own = moves.iter().flatten().find(|it| it.name == name);
-        let Some(own) = own.filter(|it| it.is_near_failover(&self.view, clock::now())) else {
+        let Some(own) = own.filter(|_| !self.view.out().contains(name)) else {
             return error;
         };
+        if own.delay == Some(Delay::RateLimit) {
+            return error
+                .with_note("its failover is delayed after earlier ones: see `ringlock status`");
+        } else if !own.is_near_failover(&self.view, clock::now()) {
+            return error;
+        }
         let seconds = own.ends_at.saturating_since(clock::now()).as_secs() + 1;
         error.with_note(&if self.view.is_moving(name) {
             format!("its keys fail over to other nodes in about {seconds}s")

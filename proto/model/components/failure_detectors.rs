@@ -80,7 +80,7 @@ impl Nodes {
         if let Some(mut update) = round.begin(now, now, statuses) {
             update.start.retain(|name| match self.mutant {
                 Some(Mutant::NoVouching) => !name.contains("reached"),
-                Some(Mutant::NoRateLimit) => !name.contains("alarm") && !name.contains("return"),
+                Some(Mutant::NoRateLimit) => !name.contains(":out:") && !name.contains(":in:"),
                 _ => true,
             });
             let ages = self.timers.apply(now, &update);
@@ -235,7 +235,8 @@ fn a_flapping_link_uses_few_epochs(mutant: Option<Mutant>, plan: Plan) -> bool {
                 answer(Contact::Serving, 0)
             }
         });
-        views.iter().all(|it| it.out().is_empty()) && epochs(&views) <= 4
+        // The link may end one change by itself, unseen by the others.
+        views.iter().all(|it| it.out().is_empty()) && epochs(&views) <= 6
     };
     // The others have vetoed the first alarm before the outage ends.
     (4..9)
@@ -389,8 +390,8 @@ fn the_jobs_behind_one_bad_link_share_their_back_off() {
                 _ => answer(Contact::Serving, 0),
             }
         });
-        // A service vouches for the node after one rollback. Jobs use up the free changes.
-        let expected = if life == SECONDS { 2 } else { 8 };
+        // A service vouches for the node after two rollbacks. Jobs use up the free changes.
+        let expected = if life == SECONDS { 4 } else { 8 };
         assert!(views.iter().all(|it| it.out().is_empty()));
         assert_eq!(epochs(&views), expected, "{life}");
     }

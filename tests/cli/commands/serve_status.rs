@@ -107,6 +107,23 @@ fn a_dead_node_is_marked_in_the_ring_and_in_the_table() {
 }
 
 #[test]
+fn an_open_page_agrees_with_status_while_a_server_fills_up_and_recovers() {
+    let testbed = Testbed::short(3, 3, 3);
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    site.status();
+    for (memory, warnings) in [("1", 1), ("0", 0)] {
+        let set = ["CONFIG", "SET", "maxmemory", memory];
+        crate::support::servers::run(&testbed.servers[2], &set);
+        let summary = &testbed.run(&["status", "--json"]).json()["summary"];
+        until("the page agrees", || site.status()["summary"] == *summary);
+        assert_eq!(
+            site.get("/").body.matches("one more failure").count(),
+            warnings
+        );
+    }
+}
+
+#[test]
 fn the_page_shows_the_cluster_and_no_secret() {
     let (server, port) = RedisServer::start_on_tcp(&["--requirepass", "s3cret"]);
     let mut testbed = Testbed::from_servers(vec![server], 1);

@@ -153,7 +153,9 @@ impl Process {
             (found - said).abs() <= tolerance,
             "{case}: {found} are blocked: {first:?}\n{text}"
         );
-        let is_promised = text.contains("take its keys") || text.contains("keys fail over");
+        let is_promised = ["take its keys", "keys fail over"]
+            .iter()
+            .any(|it| text.contains(it));
         assert!(
             self.router.is_some() || !is_promised,
             "{case}: no process connects\n{text}"

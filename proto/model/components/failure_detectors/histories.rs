@@ -167,3 +167,33 @@ fn a_server_that_renews_leases_gets_no_change_within_the_lifetime_of_an_entry() 
         }
     }
 }
+
+/// An idle service has not seen the outage that a job has met.
+#[test]
+fn one_brief_outage_does_not_delay_a_later_failover() {
+    for failure in [Contact::Silent, Contact::Refusing] {
+        let pause_after = |has_outage: bool| {
+            let views = simulate(
+                None,
+                &[JOBS, SERVICE],
+                200,
+                |second, router, node| match second {
+                    0..6 if has_outage && (router, node) == (0, 0) => failure,
+                    60.. if node == 0 => failure,
+                    _ => Contact::Serving,
+                },
+            );
+            pause(&views, 0, 60)
+        };
+        assert_eq!(pause_after(true), pause_after(false));
+    }
+}
+
+#[test]
+fn a_node_that_is_held_out_makes_room_in_the_same_change() {
+    let views = simulate(None, &[SERVICE], 1000, |second, _, node| match node {
+        0 => silent_if(second < 500 && second % 200 < 60),
+        _ => silent_if(node == 1 && second >= 800),
+    });
+    assert!(views[799].out().contains(name(0)) && pause(&views, 1, 800) <= 46);
+}

@@ -49,7 +49,7 @@ pub struct Move {
 /// Why keys do not move after the usual time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Delay {
-    /// Another process has just reached the member. Its keys stay for as long as that goes on.
+    /// Its last failovers were rolled back. Its keys stay if another process still reaches it.
     Disputed,
     /// The member has had many changes.
     RateLimit,

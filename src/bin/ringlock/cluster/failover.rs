@@ -88,8 +88,7 @@ impl FailoverOutlook<'_> {
     /// Returns the time until the keys of the member `name` have moved, if they will.
     pub(crate) fn time_left(&self, name: &str) -> Option<Duration> {
         let own = self.moves.iter().find(|it| it.name == name)?;
-        let is_certain = !matches!(own.delay, Some(Delay::Disputed | Delay::FewWriters));
-        is_certain.then(|| own.ends_at.saturating_since(NOW))
+        Some(own.ends_at.saturating_since(NOW))
     }
 
     /// Says where the keys of the member `name` are, unless they are at home and will stay there.
@@ -104,28 +103,31 @@ impl FailoverOutlook<'_> {
             0 => "as soon as a process uses the cluster".into(),
             seconds => format!("in about {}", span(Duration::from_secs(seconds + 1))),
         });
-        let why = match delay {
-            Some(Delay::CrashLoop) => "a crash loop",
-            _ => "repeated failovers",
-        };
+        let readmit = format!("`ringlock readmit {} --wait`", shell_quote(name));
         Some(match (view.out().contains(name), when) {
-            (true, Some(when)) if delay.is_some() => format!(
-                "it is out after {why}, and has its keys back {when}, or sooner with `ringlock readmit {} --wait`",
-                shell_quote(name)
-            ),
-            (true, Some(when)) => format!("it is out, and has its keys back {when}"),
+            (true, Some(when)) => match delay {
+                Some(Delay::CrashLoop) => format!(
+                    "it is out after a crash loop, and has its keys back {when}, or sooner with {readmit}"
+                ),
+                Some(Delay::RateLimit) => format!(
+                    "it is out after repeated failovers, and has its keys back {when}, or sooner with {readmit}"
+                ),
+                _ => format!("it is out, and has its keys back {when}"),
+            },
             (true, None) => "it is out: other nodes have its keys until it has recovered".into(),
-            (false, Some(when)) if delay.is_some() => {
-                format!("after {why}, the next one is delayed: other nodes take its keys {when}")
-            }
-            (false, Some(when)) if view.is_moving(name) => {
-                format!("its keys fail over to other nodes {when}")
-            }
-            (false, Some(when)) => format!("unless it recovers, other nodes take its keys {when}"),
-            (false, None) if delay == Some(Delay::Disputed) => {
-                "another process has just reached it, and its keys stay for as long as one does"
-                    .into()
-            }
+            (false, Some(when)) => match delay {
+                Some(Delay::Disputed) => format!(
+                    "its last failovers were rolled back: if other processes reach it, repair this machine's link to it; otherwise its keys move {when}"
+                ),
+                Some(Delay::FewWriters) => {
+                    format!("if the nodes that refuse writes can still vote, its keys move {when}")
+                }
+                Some(_) => format!(
+                    "its failover is delayed after earlier ones: unless another process reaches it, its keys move {when}; {readmit} ends the delay, and then waits for the node"
+                ),
+                None if view.is_moving(name) => format!("its keys fail over to other nodes {when}"),
+                None => format!("unless it recovers, other nodes take its keys {when}"),
+            },
             (false, None) if view.is_moving(name) => "a failover of its keys has begun".into(),
             (false, None) => return None,
         })

@@ -49,13 +49,13 @@ impl ClusterSnapshot<'_> {
         let mut warnings = self.unrecorded_moves();
         let conflict = key_prefix::conflict(config, view.topology());
         warnings.extend(conflict.map(|it| format!("warning: {it}")));
-        if !availability.is_stopped() {
+        let (refusal, caveat) = (self.connect_refusal(config), self.caveat(config));
+        if !availability.is_stopped() && refusal.is_none() {
             warnings.extend(last_margin(view, unavailable.len(), silent.len()));
         }
         if config.router.failover && !view.target().failover() {
             warnings.push("warning: the configuration has failover = true, but the cluster has it off: apply `ringlock plan failover on`".into());
         }
-        let (refusal, caveat) = (self.connect_refusal(config), self.caveat(config));
         let needs_no_action = self.failover_outlook().will_heal
             && refusal.is_none()
             && caveat.is_none()
@@ -123,9 +123,14 @@ fn last_margin(view: &View, unavailable: usize, silent: usize) -> Option<String>
     let (all, topology) = (view.len(), view.topology());
     let overrides = topology.overrides.iter().map(|it| it.replicas);
     let fewest_replicas = overrides.fold(topology.replicas, usize::min);
-    let is_last =
-        all - silent <= view.confirming() || all - unavailable <= majority(fewest_replicas);
-    (unavailable > 0 && is_last).then(|| {
-        format!("warning: with {unavailable} of {all} nodes unavailable, one more failure or restart would stop every key")
+    let (left, what) = if all - silent <= view.confirming() {
+        (all - silent, "are up")
+    } else if all - unavailable <= majority(fewest_replicas) {
+        (all - unavailable, "can grant locks")
+    } else {
+        return None;
+    };
+    (left < all).then(|| {
+        format!("warning: only {left} of {all} nodes {what}, so one more failure or restart would stop every key")
     })
 }

@@ -1,7 +1,7 @@
 //! Polls a cluster's servers over persistent connections.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::future::{LocalBoxFuture, join_all};
@@ -11,6 +11,9 @@ use ringlock::{NodeError, ViewId};
 
 use super::{Cluster, ClusterSnapshot, Inspection, ServerReport, inspect, read_state};
 use crate::output::Failure;
+
+/// How often the user's permissions are checked, which takes several commands.
+const RIGHTS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An attempt to reach the server of the report with this index.
 type Attempt<'a> = LocalBoxFuture<'a, (usize, Result<Inspection<'a>, NodeError>)>;
@@ -26,6 +29,7 @@ pub(crate) struct Monitor<'a> {
     /// The pending reconnects, at most one per server.
     attempts: FuturesUnordered<Attempt<'a>>,
     attempted: BTreeSet<usize>,
+    rights_checked_at: Instant,
 }
 
 impl<'a> Monitor<'a> {
@@ -37,6 +41,7 @@ impl<'a> Monitor<'a> {
             snapshot,
             attempts: FuturesUnordered::new(),
             attempted: BTreeSet::new(),
+            rights_checked_at: Instant::now(),
         })
     }
 
@@ -44,10 +49,17 @@ impl<'a> Monitor<'a> {
     /// if the view has changed, because the cluster may then have different servers.
     pub(crate) async fn refresh(&mut self, next: Instant) -> bool {
         self.reconnect(next).await;
+        // A user who may only read would fill the servers' logs of denials.
+        let mut all = self.snapshot.server_reports.iter().flat_map(|it| &it.seen);
+        let may_write = all.any(|it| it.lock_denial.is_none());
+        let checks_rights = may_write && self.rights_checked_at.elapsed() >= RIGHTS_INTERVAL;
+        if checks_rights {
+            self.rights_checked_at = Instant::now();
+        }
         let reports = std::mem::take(&mut self.snapshot.server_reports).into_iter();
         self.snapshot.server_reports = join_all(reports.map(async |mut report| {
             if let Ok(seen) = report.seen {
-                report.seen = seen.refreshed().await;
+                report.seen = seen.refreshed(may_write, checks_rights).await;
             }
             report
         }))
@@ -82,13 +94,16 @@ impl<'a> Monitor<'a> {
 
 impl Inspection<'_> {
     /// Polls the server again.
-    async fn refreshed(self) -> Result<Self, NodeError> {
+    async fn refreshed(self, may_write: bool, checks_rights: bool) -> Result<Self, NodeError> {
         let mut seen = read_state(self.inspector).await?;
-        // A user who may only read would fill the server's log of denials.
-        if self.lock_denial.is_none() {
+        if may_write {
             seen.refusal = seen.inspector.refusal().await?;
         }
-        seen.lock_denial = self.lock_denial;
+        seen.lock_denial = if checks_rights {
+            seen.inspector.lock_denial().await?
+        } else {
+            self.lock_denial
+        };
         Ok(seen)
     }
 }

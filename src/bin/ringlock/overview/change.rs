@@ -92,6 +92,7 @@ impl ChangeObserver {
             true => {
                 let left = moving.filter_map(|it| outlook.time_left(&it.name)).max();
                 left.map(|it| Duration::from_secs(it.as_secs() + 1))
+                    .or(remaining)
             }
             false => remaining,
         };

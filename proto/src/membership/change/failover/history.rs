@@ -23,8 +23,8 @@ pub(super) struct Member {
     pub(super) first_seen_at: Instant,
     /// How often it has recently returned from a failure that outlasted the timeout.
     pub(super) outages: u32,
-    /// Until when this process tells the others that the member serves (K7).
-    pub(super) vouched_until: Instant,
+    /// Until when it remembers that another process has missed the member, while this one reached it (K7).
+    pub(super) disagrees_until: Instant,
     is_wanted_out: bool,
 }
 
@@ -41,7 +41,7 @@ impl History {
                 disturbed_at: None,
                 first_seen_at: at,
                 outages: 0,
-                vouched_until: Instant::default(),
+                disagrees_until: Instant::default(),
                 is_wanted_out: view.out().contains(&node.name),
             });
             // K3: without a majority, this router may be the one that is cut off.
@@ -74,7 +74,11 @@ impl Member {
         // K7: another router has missed a member that has served this one.
         let is_wanted_out = view.target_out().contains(name);
         if is_wanted_out && !self.is_wanted_out && !had_failed && poll.contact == Contact::Serving {
-            self.vouched_until = at + MEMORY;
+            self.disagrees_until = at + MEMORY;
+        }
+        // After a rollback, the timeout begins again.
+        if self.is_wanted_out && !is_wanted_out && !view.out().contains(name) && had_failed {
+            self.since = at;
         }
         self.is_wanted_out = is_wanted_out;
     }

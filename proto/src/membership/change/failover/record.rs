@@ -18,21 +18,26 @@ pub(super) enum Kind {
     Incarnation,
     /// That server has had no keys since.
     HoldDown,
-    /// A router found the member serving, although another had missed it. The id is 0.
+    /// A failover was rolled back. The id is 0.
+    Rollback,
+    /// A router has vouched for the member. The id is 0.
     Reached,
 }
 
 impl Kind {
-    /// Returns how the names of this kind begin for the member `name`.
-    fn prefix(self, name: &str) -> String {
-        let stored = match self {
-            Self::Failover => "alarm",
-            Self::Return => "return",
-            Self::Incarnation => "life",
-            Self::HoldDown => "rest",
-            Self::Reached => "reached",
+    /// Returns how the names of this kind begin for the member `name`. Only the first is written. Version
+    /// 0.2.3 writes the second, and would back off for hours from changes that are not its own.
+    fn prefixes(self, name: &str) -> impl Iterator<Item = String> + use<> {
+        let stored: &[&str] = match self {
+            Self::Failover => &["out", "alarm"],
+            Self::Return => &["in", "return"],
+            Self::Incarnation => &["life"],
+            Self::HoldDown => &["rest"],
+            Self::Rollback => &["rollback"],
+            Self::Reached => &["reached"],
         };
-        format!("{:x}:{stored}:", xxh3_64(name.as_bytes()))
+        let member = xxh3_64(name.as_bytes());
+        stored.iter().map(move |it| format!("{member:x}:{it}:"))
     }
 }
 
@@ -40,10 +45,10 @@ impl Kind {
 /// repaired them.
 pub fn forget_failures<'a>(names: impl IntoIterator<Item = &'a String>) -> TimerUpdate {
     let kinds = [Kind::Failover, Kind::Return, Kind::Incarnation];
-    let prefixes = |name: &String| kinds.map(|it| it.prefix(name));
+    let prefixes = |name: &String| kinds.map(|it| it.prefixes(name));
     TimerUpdate {
         start: Vec::new(),
-        stop: names.into_iter().flat_map(prefixes).collect(),
+        stop: names.into_iter().flat_map(prefixes).flatten().collect(),
     }
 }
 
@@ -55,11 +60,12 @@ pub(super) struct Record<'a> {
 impl Record<'_> {
     /// The period keeps one name from being a prefix of another.
     fn name(&self, kind: Kind, id: u64) -> String {
-        format!("{}{id}.", kind.prefix(self.member))
+        let prefix = kind.prefixes(self.member).next().unwrap_or_default();
+        format!("{prefix}{id}.")
     }
 
     fn all(&self, kind: Kind) -> impl Iterator<Item = (&str, Duration)> {
-        self.timers.with_prefix(&kind.prefix(self.member))
+        (kind.prefixes(self.member)).flat_map(|it| self.timers.with_prefix(&it))
     }
 
     pub(super) fn age(&self, kind: Kind, id: u64) -> Option<Duration> {
@@ -81,7 +87,7 @@ impl Record<'_> {
 
     pub(super) fn stop_all(&self, update: &mut TimerUpdate, kind: Kind) {
         if self.all(kind).next().is_some() {
-            update.stop.push(kind.prefix(self.member));
+            update.stop.extend(kind.prefixes(self.member));
         }
     }
 
@@ -93,7 +99,7 @@ impl Record<'_> {
         ages
     }
 
-    /// Returns the recent changes, youngest first, without one that is about to begin in `epoch`. A
+    /// Returns the recent changes, youngest first, without one that begins in `epoch`. A
     /// restart shows that the failures before it were the server's own, so those do not count.
     pub(super) fn changes(&self, epoch: u32) -> Vec<(Duration, Kind)> {
         let memory = match self.incarnations()[..] {
@@ -102,11 +108,18 @@ impl Record<'_> {
         };
         let mut changes = Vec::new();
         for kind in [Kind::Failover, Kind::Return] {
-            let pending = self.name(kind, epoch.into());
-            let past = self.all(kind).filter(|it| it.0 != pending && it.1 < memory);
+            let pending = format!(":{epoch}.");
+            let past = self
+                .all(kind)
+                .filter(|it| !it.0.ends_with(&pending) && it.1 < memory);
             changes.extend(past.map(|(_, age)| (age, kind)));
         }
         changes.sort_unstable();
         changes
+    }
+
+    /// Returns true if the last of those changes had to be repeated, so that routers may disagree.
+    pub(super) fn is_disputed(&self, epoch: u32) -> bool {
+        matches!(self.changes(epoch)[..], [last, earlier, ..] if last.1 == earlier.1)
     }
 }

@@ -130,8 +130,8 @@ impl Round {
     }
 
     fn vouches(&self, now: Instant) -> bool {
-        let mut members = self.history.members.values();
-        members.any(|it| now < it.vouched_until)
+        let rules = self.rules(&self.history);
+        (self.history.members.keys()).any(|it| rules.vouches_for(it, now))
     }
 
     /// Returns the history with this round's poll, if these members refuse writes.

@@ -75,7 +75,7 @@ impl Rules<'_> {
             // K3: its keys would be no better off on other full servers.
             (Phase::In, Contact::Refusing) if !self.does_majority_grant() => None,
             (Phase::In, contact) if contact.fails() => {
-                Some(self.failed_at(name)).max(self.rate_limit(name))
+                Some((self.failed_at(name), None)).max(self.rate_limit(name))
             }
             // K3: one data loss needs only a readmission.
             (Phase::In, Contact::Empty) if self.is_crashing(name) => at_once,
@@ -88,32 +88,30 @@ impl Rules<'_> {
             (Phase::Out, Contact::Serving) => Some(self.returns_at(name)),
             // K6: it has failed again.
             (Phase::Returning, Contact::Empty) => at_once,
-            (Phase::Returning, contact) if contact.fails() => Some(self.failed_at(name)),
+            (Phase::Returning, contact) if contact.fails() => Some((self.failed_at(name), None)),
             _ => None,
         }
     }
 
     /// Returns when a failing member has timed out (K3), and no other process reaches it either (K7).
-    fn failed_at(&self, name: &str) -> Due {
-        let member = &self.history.members[name];
-        let timed_out = (member.since + failure_timeout(self.view), None);
-        let record = self.record(name);
-        let reached = record.age(Kind::Reached, 0);
-        let (age, wait, delay) = match (self.phase(name), member.poll.contact) {
-            // It still renews leases, which the entries of the last rollback or return could block.
+    fn failed_at(&self, name: &str) -> Instant {
+        let (member, record) = (&self.history.members[name], self.record(name));
+        let (kinds, wait) = match (self.phase(name), member.poll.contact) {
+            // It still renews leases, which the entries of the last change could block.
             (Phase::In, Contact::Refusing) => {
-                let returned = record.youngest(Kind::Return);
-                (
-                    reached.into_iter().chain(returned).min(),
-                    self.entry_lifetime(),
-                    None,
-                )
+                ([Kind::Rollback, Kind::Return], self.entry_lifetime())
             }
-            _ => (reached, self.view.view_lease(), Some(Delay::Disputed)),
+            _ => ([Kind::Rollback, Kind::Reached], self.view.view_lease()),
         };
-        age.map_or(timed_out, |it| {
-            timed_out.max((self.end_of(it, wait), delay))
-        })
+        let ages = kinds.into_iter().filter_map(|it| record.youngest(it));
+        let ends = ages.map(|age| self.end_of(age, wait));
+        ends.fold(member.since + failure_timeout(self.view), Instant::max)
+    }
+
+    /// K7: returns true if this router keeps telling the others that it reaches the member.
+    pub(super) fn vouches_for(&self, name: &str, now: Instant) -> bool {
+        now < self.history.members[name].disagrees_until
+            && self.record(name).is_disputed(self.view.id().epoch)
     }
 
     /// K6: returns when the hold-down of a member that is out ends.
@@ -131,12 +129,11 @@ impl Rules<'_> {
             let wait = self.entry_lifetime() * CRASH_LOOP_FACTOR;
             (after(wait), Some(Delay::CrashLoop))
         });
-        // K8: nothing but the hold-down keeps it from making room for a member that has failed.
+        // K8: if another member needs its place, both move in one change.
         let is_in = |other: &&String| self.phase(other) == Phase::In && !self.has_room();
         let needed = self.members().filter(is_in).filter_map(|it| self.due(it));
         let delayed = crash_loop.max(self.rate_limit(name));
-        let end = delayed.map(|own| needed.fold(own, Due::min));
-        usual.max(end.unwrap_or(usual))
+        usual.max(needed.min().or(delayed).unwrap_or(usual))
     }
 
     /// K7: returns when a member with many recent changes may have the next one.
@@ -213,13 +210,11 @@ impl Rules<'_> {
             match (phase, wanted.as_ref().map(|it| it.contains(name))) {
                 (Phase::In, Some(true)) => record.restart(update, Kind::Failover, epoch),
                 (Phase::Out, Some(false)) => record.restart(update, Kind::Return, epoch),
-                (Phase::Leaving, Some(false)) if contact == Contact::Serving => {
-                    record.restart(update, Kind::Reached, 0);
-                }
-                _ if contact == Contact::Serving && now < member.vouched_until => {
-                    record.restart(update, Kind::Reached, 0);
-                }
+                (Phase::Leaving, Some(false)) => record.restart(update, Kind::Rollback, 0),
                 _ => {}
+            }
+            if contact == Contact::Serving && self.vouches_for(name, now) {
+                record.restart(update, Kind::Reached, 0);
             }
             if phase == Phase::Returning {
                 record.restart(update, Kind::Return, (self.view.since() - 1).into());
@@ -276,11 +271,14 @@ impl Rules<'_> {
             let wait = with_drift_margin(view.max_ttl() + view.view_lease() * u32::from(!is_out));
             let age = self.timers.age(&joint_timer(view));
             let few_writers = (!self.does_majority_grant()).then_some(Delay::FewWriters);
+            let begins_in = view.since() - u32::from(view.next().is_some());
+            let is_disputed = !is_out && self.record(name).is_disputed(begins_in);
+            let delay = delay.filter(|_| now < starts_at).or(few_writers);
             Move {
                 name: name.clone(),
                 starts_at,
                 ends_at: age.map_or(starts_at + wait, |it| self.end_of(it, wait)),
-                delay: few_writers.or(delay.filter(|_| now < starts_at)),
+                delay: delay.or(is_disputed.then_some(Delay::Disputed)),
             }
         };
         moving().map(expect).collect()
