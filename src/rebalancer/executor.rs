@@ -151,8 +151,7 @@ impl<'a> Executor<'a> {
             if joining::verify_aliases(&view, &self.goal, &snapshot, registry).await? {
                 continue;
             }
-            driver::record(&mut self.transition, &handles, &snapshot);
-            driver::read_waits(&mut self.transition, &handles, &snapshot).await;
+            driver::observe(&mut self.transition, &handles, &snapshot).await;
             self.await_lost_members(&snapshot);
             match self.prepare_quarantines(&view, &handles, &snapshot).await {
                 Ok(None) => {}

@@ -202,12 +202,6 @@ impl Reconciler {
                 due = later;
                 continue;
             }
-            round
-                .transition
-                .on_view_decided(Arc::clone(&view_nodes.view));
-            // B16: a counter that reaches 2^44 no longer fits in a fencing token, and acquires
-            // would fail. A new epoch resets the counters.
-            round.transition.renew(self.refresh.exhausted_epoch());
             // Number the check before polling. A caller that requests a refresh after this point
             // must wait for the next check, because these replies may predate its request.
             self.refresh.begin();
@@ -321,6 +315,11 @@ impl Reconciler {
         view_nodes: &Arc<ViewNodes>,
         round: &mut Round,
     ) -> Result<NextStep, Error> {
+        let transition = &mut round.transition;
+        transition.on_view_decided(Arc::clone(&view_nodes.view));
+        // B16: a counter that reaches 2^44 no longer fits in a fencing token, and acquires
+        // would fail. A new epoch resets the counters.
+        transition.renew(self.refresh.exhausted_epoch());
         let deadline = clock::now() + READMISSION_TIMEOUT;
         loop {
             let mut next_step = self.poll(view_nodes, round).await?;

@@ -71,12 +71,13 @@ pub(crate) fn record(
     }
 }
 
-/// Starts or reads the timers of the running waits (M13). A router's round does that itself.
-pub(crate) async fn read_waits(
+/// Like [`record`], and starts or reads the timers of the running waits (M13), as a router's round does.
+pub(crate) async fn observe(
     transition: &mut Transition,
     handles: &[NodeHandle],
     snapshot: &ClusterSnapshot,
 ) {
+    record(transition, handles, snapshot);
     let view = Arc::clone(transition.view());
     let reports = timers::ask(&view, snapshot, transition.timer_update(clock::now()));
     let (reports, ()) = join(reports, read_quarantine_ages(transition, handles)).await;

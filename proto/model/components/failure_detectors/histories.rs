@@ -110,11 +110,12 @@ fn no_history_delays_a_failover_by_more_than_ten_minutes() {
             let fleet = [fleet[0], fleet[1], JOBS];
             let views = simulate(None, &fleet, death + 700, |second, router, node| {
                 let is_cut_off = (router, node) == (0, 0) && second % period < outage;
-                match second < death {
-                    // These jobs reach no node until the death.
-                    true => silent_if(is_cut_off || router == 2),
-                    false => silent_if(node == dead),
-                }
+                // The jobs reach no node until the death.
+                silent_if(if second < death {
+                    is_cut_off || router == 2
+                } else {
+                    node == dead
+                })
             });
             longest = longest.max(pause(&views, dead, death));
         }
@@ -151,9 +152,10 @@ fn a_server_that_renews_leases_gets_no_change_within_the_lifetime_of_an_entry() 
     for fleet in [SERVICE, JOBS] {
         for (period, outage) in [(18, 12), (30, 20), (50, 25), (120, 12)] {
             let views = simulate(None, &[fleet], 600, |second, _, node| {
-                match node == 0 && second % period < outage {
-                    true => Contact::Refusing,
-                    false => Contact::Serving,
+                if node == 0 && second % period < outage {
+                    Contact::Refusing
+                } else {
+                    Contact::Serving
                 }
             });
             let phases = views.chunk_by(|a, b| a.id() == b.id()).collect::<Vec<_>>();

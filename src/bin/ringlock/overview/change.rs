@@ -88,14 +88,10 @@ impl ChangeObserver {
         // A failover has one countdown: that of its nodes.
         let (outlook, view) = (snapshot.failover_outlook(), self.transition.view());
         let moving = view.members().filter(|it| view.is_moving(&it.name));
-        let remaining = match view.is_automatic_change() {
-            true => {
-                let left = moving.filter_map(|it| outlook.time_left(&it.name)).max();
-                left.map(|it| Duration::from_secs(it.as_secs() + 1))
-                    .or(remaining)
-            }
-            false => remaining,
-        };
+        let left = moving.filter_map(|it| outlook.time_left(&it.name)).max();
+        let remaining = left
+            .map(|it| Duration::from_secs(it.as_secs() + 1))
+            .or(remaining);
         self.whole = self.whole.max(remaining.unwrap_or_default());
         let progress = |left: Duration| 1.0 - left.as_secs_f64() / self.whole.as_secs_f64();
         Change {
