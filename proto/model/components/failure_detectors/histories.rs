@@ -199,3 +199,23 @@ fn a_node_that_is_held_out_makes_room_in_the_same_change() {
     });
     assert!(views[799].out().contains(name(0)) && pause(&views, 1, 800) <= 46);
 }
+
+/// Jobs have rolled back four failovers of the node that fails last.
+#[test]
+fn a_delayed_failover_does_not_keep_another_node_out() {
+    let views = simulate(None, &[JOBS], 400, |second, _, node| match node {
+        0 => silent_if((200..270).contains(&second)),
+        1 if second >= 280 || second < 160 && second % 42 < 6 => Contact::Refusing,
+        _ => Contact::Serving,
+    });
+    assert!(views[279].out().contains(name(0)) && views[399].out().is_empty());
+}
+
+#[test]
+fn sealed_restarts_do_not_delay_a_failover() {
+    let views = simulate(None, &[JOBS], 700, |second, _, node| match second % 60 {
+        0..6 | 12..18 if node == 0 && second < 600 => Contact::Sealed,
+        part => silent_if(node == 0 && (second >= 600 || (6..12).contains(&part))),
+    });
+    assert!(epochs(&views[..600]) >= 10 && pause(&views, 0, 600) <= 60);
+}

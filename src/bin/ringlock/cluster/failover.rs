@@ -123,7 +123,7 @@ impl FailoverOutlook<'_> {
                     format!("if the nodes that refuse writes can still vote, its keys move {when}")
                 }
                 Some(_) => format!(
-                    "its failover is delayed after earlier ones: unless another process reaches it, its keys move {when}; {readmit} ends the delay, and then waits for the node"
+                    "its failover is delayed after earlier ones: unless another process can use it, its keys move {when}; {readmit} ends the delay"
                 ),
                 None if view.is_moving(name) => format!("its keys fail over to other nodes {when}"),
                 None => format!("unless it recovers, other nodes take its keys {when}"),

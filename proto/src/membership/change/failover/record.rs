@@ -1,5 +1,6 @@
 //! What all processes have recorded about one member. Each entry is a timer named `MEMBER:KIND:ID.`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -24,6 +25,9 @@ pub(super) enum Kind {
     Reached,
 }
 
+/// The kinds that count against a member.
+pub(super) const FAILURES: [Kind; 3] = [Kind::Failover, Kind::Return, Kind::Incarnation];
+
 impl Kind {
     /// Returns how the names of this kind begin for the member `name`. Only the first is written. Version
     /// 0.2.3 writes the second, and would back off for hours from changes that are not its own.
@@ -44,8 +48,7 @@ impl Kind {
 /// Returns the change that drops the failures of these members from the record, once an operator has
 /// repaired them.
 pub fn forget_failures<'a>(names: impl IntoIterator<Item = &'a String>) -> TimerUpdate {
-    let kinds = [Kind::Failover, Kind::Return, Kind::Incarnation];
-    let prefixes = |name: &String| kinds.map(|it| it.prefixes(name));
+    let prefixes = |name: &String| FAILURES.map(|it| it.prefixes(name));
     TimerUpdate {
         start: Vec::new(),
         stop: names.into_iter().flat_map(prefixes).flatten().collect(),
@@ -108,11 +111,13 @@ impl Record<'_> {
         };
         let mut changes = Vec::new();
         for kind in [Kind::Failover, Kind::Return] {
-            let pending = format!(":{epoch}.");
-            let past = self
+            // Routers of two versions record one change under two names.
+            let by_epoch = self
                 .all(kind)
-                .filter(|it| !it.0.ends_with(&pending) && it.1 < memory);
-            changes.extend(past.map(|(_, age)| (age, kind)));
+                .map(|(name, age)| (name.rsplit(':').next(), age));
+            let mut past: BTreeMap<_, _> = by_epoch.filter(|it| it.1 < memory).collect();
+            past.retain(|id, _| *id != Some(&format!("{epoch}.")));
+            changes.extend(past.into_values().map(|age| (age, kind)));
         }
         changes.sort_unstable();
         changes
@@ -121,5 +126,42 @@ impl Record<'_> {
     /// Returns true if the last of those changes had to be repeated, so that routers may disagree.
     pub(super) fn is_disputed(&self, epoch: u32) -> bool {
         matches!(self.changes(epoch)[..], [last, earlier, ..] if last.1 == earlier.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::configuration::topology::Topology;
+    use crate::membership::configuration::view::View;
+    use crate::node::timer_table::Ages;
+
+    #[test]
+    fn the_changes_of_both_versions_count_once() {
+        let names = ["a", "b", "c"];
+        let nonces = names.map(|it| (it.into(), it.into())).into();
+        let view = View::stable(1, Topology::sample(&names, 1), &nonces).unwrap();
+        let stored = [
+            ("alarm:1", 90),
+            ("out:1", 90),
+            ("return:3", 50),
+            ("out:5", 9),
+            ("alarm:7", 0),
+        ];
+        let timer = |(name, age)| {
+            (
+                format!("{:x}:{name}.", xxh3_64(b"a")),
+                Duration::from_secs(age),
+            )
+        };
+        let ages = Ages::from(stored.map(timer));
+        let timers = &Timers::agreed(&view, view.indices().map(|it| (it, &ages))).unwrap();
+        let changes = Record {
+            timers,
+            member: "a",
+        }
+        .changes(7);
+        let kinds: Vec<_> = changes.iter().map(|it| it.1).collect();
+        assert_eq!(kinds, [Kind::Failover, Kind::Return, Kind::Failover]);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::history::History;
-use super::record::{Kind, Record};
+use super::record::{FAILURES, Kind, Record};
 use super::{Contact, Delay, Move, failure_timeout};
 use crate::membership::change::timers::{Timers, joint_timer};
 use crate::membership::configuration::view::{Names, View};
@@ -129,11 +129,16 @@ impl Rules<'_> {
             let wait = self.entry_lifetime() * CRASH_LOOP_FACTOR;
             (after(wait), Some(Delay::CrashLoop))
         });
-        // K8: if another member needs its place, both move in one change.
+        // K8: if another member needs its place, both move in one change, unless that one is delayed.
         let is_in = |other: &&String| self.phase(other) == Phase::In && !self.has_room();
         let needed = self.members().filter(is_in).filter_map(|it| self.due(it));
         let delayed = crash_loop.max(self.rate_limit(name));
-        usual.max(needed.min().or(delayed).unwrap_or(usual))
+        let end = match needed.min() {
+            Some((at, None)) => Some((at, None)),
+            Some((at, Some(_))) => delayed.map(|(own, why)| (own.min(at), why)),
+            None => delayed,
+        };
+        usual.max(end.unwrap_or(usual))
     }
 
     /// K7: returns when a member with many recent changes may have the next one.
@@ -220,8 +225,10 @@ impl Rules<'_> {
                 record.restart(update, Kind::Return, (self.view.since() - 1).into());
             }
             match (phase, contact, member.poll.incarnation) {
-                // The operator explains the restarts.
-                (_, Contact::Sealed, _) => record.stop_all(update, Kind::Incarnation),
+                // The operator explains the restarts, and the failovers that they begin.
+                (_, Contact::Sealed, _) => {
+                    FAILURES.iter().for_each(|&it| record.stop_all(update, it))
+                }
                 (Phase::In, contact, _) if contact != Contact::Empty => {}
                 (_, _, id) => id
                     .into_iter()
@@ -272,7 +279,8 @@ impl Rules<'_> {
             let age = self.timers.age(&joint_timer(view));
             let few_writers = (!self.does_majority_grant()).then_some(Delay::FewWriters);
             let begins_in = view.since() - u32::from(view.next().is_some());
-            let is_disputed = !is_out && self.record(name).is_disputed(begins_in);
+            let refuses = self.history.members[name].poll.contact == Contact::Refusing;
+            let is_disputed = !is_out && !refuses && self.record(name).is_disputed(begins_in);
             let delay = delay.filter(|_| now < starts_at).or(few_writers);
             Move {
                 name: name.clone(),
