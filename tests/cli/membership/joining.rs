@@ -189,7 +189,7 @@ fn a_printed_url_is_said_to_lack_its_credentials() {
     testbed.configure(&[urls[0].clone(), urls[1].replace(":pw@", "")], 1, times);
     let (status, _) = testbed.both(&["status"], 4);
     assert!(
-        status.contains("can keep new processes from connecting"),
+        status.starts_with("no key can be locked by a new process"),
         "{status}"
     );
 }

@@ -70,9 +70,11 @@ fn a_server_with_the_newest_view_and_another_nonce_does_not_serve() {
     let mut write = redis::cmd("HSET");
     write.arg(&["ringlock!m", "nonce", "another"]);
     write.exec(&mut testbed.servers[1].client()).unwrap();
-    for text in assert_b_is_out(&testbed, "foreign", OUTAGE) {
+    for text in assert_b_is_out(&testbed, "foreign", "no key can be locked by a new process") {
         assert!(text.contains("not under the nonce"), "{text}");
     }
+    let run = testbed.run(&["exec", "-n", "job", "--", "true"]);
+    assert!(run.stderr.contains("node b cannot be used"), "{run:?}");
 }
 
 #[test]
