@@ -344,6 +344,7 @@ mod permits {
         with_the_number_of_permits_of_another_view: LimitOfBefore in PERMITS_FEWER,
         with_permits_that_are_granted_in_part: GrantedInPart in PERMITS,
         with_a_release_of_another_permit: ReleaseOfFirst in PERMITS,
+        with_a_release_that_reads_too_few_permits: ReleaseOfFewer in PERMITS,
     }
 }
 
@@ -425,7 +426,9 @@ mod bare_majority {
 
 /// Mutants of a call for several permits among smaller ones.
 mod large_calls {
-    use crate::components::large_calls::{LARGE_CALL, LONG_JOBS, Mutant, NESTED_CALLS, is_caught};
+    use crate::components::large_calls::{
+        IGNORED_CLAIMS, LARGE_CALL, LONG_JOBS, Mutant, NESTED_CALLS, is_caught,
+    };
 
     each_is_caught! { Mutant;
         with_a_large_call_that_is_never_passed: NeverPassed in LARGE_CALL,
@@ -433,6 +436,7 @@ mod large_calls {
         with_a_claim_that_never_grows: ClaimNeverGrows in LONG_JOBS,
         with_a_claim_that_never_ends: EndlessClaim in NESTED_CALLS,
         with_new_jobs_that_pass_as_early_as_nested_calls: NewJobsPassEarly in NESTED_CALLS,
+        with_an_ignored_claim_that_is_never_withdrawn: NeverWithdrawn in IGNORED_CLAIMS,
     }
 }
 

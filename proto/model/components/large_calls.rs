@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ringlock_proto::node::wait_queue::{PermitDemand, Position, WaiterId, WaiterProfile};
-use ringlock_proto::operation::passing::{Claim, Drain};
+use ringlock_proto::operation::passing::{Claim, Drain, WITHDRAWN};
 use ringlock_proto::operation::waiting::{CallTimes, WaitPolicy};
 use ringlock_proto::time::Instant;
 use stateright::{Checker, Model, Property};
@@ -29,6 +29,7 @@ pub(crate) enum Mutant {
     ClaimNeverGrows,
     EndlessClaim,
     NewJobsPassEarly,
+    NeverWithdrawn,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -56,6 +57,8 @@ pub(crate) struct Scenario {
     /// There is no long holder, and the two streams are one job: it takes the second permit while it
     /// holds the first, and releases both together.
     is_nested: bool,
+    /// There is no long holder, and the first stream never stands back.
+    is_ignored: bool,
     /// In ticks.
     max_hold: u32,
     mutant: Option<Mutant>,
@@ -63,6 +66,7 @@ pub(crate) struct Scenario {
 
 pub(crate) const LARGE_CALL: Scenario = Scenario {
     is_nested: false,
+    is_ignored: false,
     max_hold: 3,
     mutant: None,
 };
@@ -74,6 +78,10 @@ pub(crate) const LONG_JOBS: Scenario = Scenario {
 pub(crate) const NESTED_CALLS: Scenario = Scenario {
     is_nested: true,
     ..LARGE_CALL
+};
+pub(crate) const IGNORED_CLAIMS: Scenario = Scenario {
+    is_ignored: true,
+    ..LONG_JOBS
 };
 
 fn profile(weight: usize, claim: Option<Duration>) -> WaiterProfile {
@@ -136,7 +144,8 @@ impl Scenario {
             hold: Duration::ZERO,
             is_holding: is_nested || self.mutant == Some(Mutant::NewJobsPassEarly),
         });
-        if policy.may_pass(now) && self.mutant != Some(Mutant::NeverPassed) {
+        let passes = policy.may_pass(now) || self.is_ignored && stream == 0;
+        if passes && self.mutant != Some(Mutant::NeverPassed) {
             state.streams[stream] = Stream::Holding { since: state.tick };
         }
     }
@@ -153,6 +162,7 @@ impl Scenario {
         if !state.is_served
             && self.mutant != Some(Mutant::NeverClaims)
             && state.claim.on_passed(since, now, profile(PERMITS, None))
+            && !(self.mutant == Some(Mutant::NeverWithdrawn) && state.claim.time == WITHDRAWN)
         {
             let claim = if self.mutant == Some(Mutant::EndlessClaim) {
                 TICKS * TICK
@@ -182,7 +192,7 @@ impl Model for Scenario {
                     Stream::Holding { since: 0 }
                 }
             }),
-            long_hold_ended: self.is_nested.then_some(0),
+            long_hold_ended: (self.is_nested || self.is_ignored).then_some(0),
             claim: Claim::default(),
             seen: Default::default(),
             is_served: false,
@@ -212,6 +222,8 @@ impl Model for Scenario {
             Property::<Self>::always(NOT_BLOCKED, |scenario, state| {
                 let limit = if scenario.is_nested {
                     8 * scenario.max_hold
+                } else if scenario.is_ignored {
+                    4 * scenario.max_hold
                 } else {
                     scenario.max_hold + 1
                 };
@@ -221,20 +233,22 @@ impl Model for Scenario {
             }),
             Property::<Self>::always(NOT_STARVED, |scenario, state| {
                 let holds = if scenario.is_nested { 8 } else { 3 };
-                state
-                    .long_hold_ended
-                    .is_none_or(|end| state.tick <= end + holds * scenario.max_hold)
+                let since = state.long_hold_ended.filter(|_| !scenario.is_ignored);
+                since.is_none_or(|end| state.tick <= end + holds * scenario.max_hold)
             }),
-            Property::<Self>::sometimes("it is served after it was passed", |_, state| {
-                state.is_served && !state.claim.time.is_zero()
-            }),
+            Property::<Self>::sometimes(
+                "it makes a claim, which serves it unless it is ignored",
+                |scenario, state| {
+                    (state.is_served || scenario.is_ignored) && !state.claim.time.is_zero()
+                },
+            ),
         ]
     }
 }
 
 #[test]
 fn neither_large_nor_small_calls_starve() {
-    for scenario in [LARGE_CALL, LONG_JOBS, NESTED_CALLS] {
+    for scenario in [LARGE_CALL, LONG_JOBS, NESTED_CALLS, IGNORED_CLAIMS] {
         scenario.checker().spawn_bfs().join().assert_properties();
     }
 }
@@ -246,7 +260,7 @@ pub(crate) fn is_caught(mutant: Mutant, mut scenario: Scenario) {
         .spawn_bfs()
         .join()
         .assert_any_discovery(match mutant {
-            Mutant::NeverPassed | Mutant::EndlessClaim => NOT_BLOCKED,
+            Mutant::NeverPassed | Mutant::EndlessClaim | Mutant::NeverWithdrawn => NOT_BLOCKED,
             Mutant::NeverClaims | Mutant::ClaimNeverGrows | Mutant::NewJobsPassEarly => NOT_STARVED,
         });
 }

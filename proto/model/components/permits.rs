@@ -56,6 +56,8 @@ pub(crate) enum PermitMutant {
     GrantedInPart,
     /// An abandoned call releases its preferred permit instead of the one that the node chose.
     ReleaseOfFirst,
+    /// An abandoned call looks for its permits among one fewer than it has asked for.
+    ReleaseOfFewer,
 }
 
 /// A situation that a scenario must reach.
@@ -184,7 +186,7 @@ impl Explored {
         let params = AcquireParams {
             view: view.id(),
             view_lease: view.view_lease(),
-            key: key().permit(permit),
+            key: key().permit_among(permit, limit),
             token: self.permit_scenario.token(who, caller.attempts),
             previous_token: None,
             ttl: ttl(1, span(2)),
@@ -229,6 +231,8 @@ impl Explored {
             };
             let key = if self.permit_scenario.is(PermitMutant::ReleaseOfFirst) {
                 key().permit(Permit::Number(any.first))
+            } else if self.permit_scenario.is(PermitMutant::ReleaseOfFewer) {
+                key().permit_among(Permit::Any, any.limit - 1)
             } else {
                 any.key
             };

@@ -7,6 +7,9 @@
 //! With holds of at most H, each turnover takes at most H. A claim is 1.5 times the turnovers so far, and
 //! fails only if it is shorter than H. So the turnovers before the last one add up to less than 2/3 H, the
 //! last one takes H, and the drain after it another H. That is the promise of three holds.
+//!
+//! Some calls do not honor a claim. After two turnovers in spite of it, the large call withdraws it, so that
+//! nobody stands back in vain for more than four holds.
 
 use std::time::Duration;
 
@@ -22,6 +25,12 @@ const MARGIN: f64 = 1.5;
 
 /// A hold is remembered for this many times its length, which spans a promised wait.
 const RECENT_HOLDS: u32 = 3;
+
+/// The claim of a large call for which nobody need stand back. Every real claim is longer.
+pub const WITHDRAWN: Duration = Duration::from_millis(1);
+
+/// How often a call is passed during a claim before it withdraws it. Once may be a single try.
+const MAX_PASSES: u8 = 2;
 
 /// One router's holds of one semaphore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -80,6 +89,9 @@ impl Drain {
     /// Returns when `head` has had its chance, for a small call that can `wait` so long.
     pub(super) fn ends_at(self, head: WaiterProfile, wait: Duration) -> Instant {
         let claim = head.claim().unwrap_or_default();
+        if claim == WITHDRAWN {
+            return self.since;
+        }
         // Nested calls pass first, so that their jobs end before new ones start.
         let after_nested = if self.is_holding {
             Duration::ZERO
@@ -124,21 +136,31 @@ pub struct Claim {
     turnovers: Duration,
     /// When both nested calls and new jobs have been able to pass it.
     ends_at: Instant,
+    /// The turnovers that it should have prevented.
+    passes: u8,
 }
 
 impl Claim {
     /// Records that an attempt failed, although enough different permits have been free or released `since`
-    /// that time. So no long holder is in the way. Returns true if the call has a new claim.
+    /// that time. So no long holder is in the way. Returns true if [`time`](Self::time) needs a new place.
     pub fn on_passed(&mut self, since: Instant, now: Instant, own: WaiterProfile) -> bool {
         let turnover = now.saturating_since(since);
-        if turnover > self.time {
-            self.turnovers += turnover;
-        } else if now < self.ends_at {
-            // Some calls do not honor claims. Repeating this one would only keep the others back.
+        let is_current = now < self.ends_at;
+        if self.time == WITHDRAWN && is_current {
             return false;
+        } else if self.time != WITHDRAWN && turnover > self.time {
+            self.turnovers += turnover;
+        } else if is_current {
+            self.passes += 1;
+            if self.passes == MAX_PASSES {
+                self.time = WITHDRAWN;
+            }
+            return self.time == WITHDRAWN;
         } else {
             self.turnovers = turnover;
         }
+        // Those who ignored the last claim are probably still there.
+        self.passes = u8::from(self.time == WITHDRAWN);
         let needed = self.turnovers.mul_f64(MARGIN) + head_timeout(own);
         // The times that an id can express.
         self.time = Duration::from_millis((needed.as_millis() as u64 + 1).next_power_of_two() - 1);

@@ -10,7 +10,7 @@ use proptest::test_runner::{Config, RngSeed};
 use ringlock::{Error, Permits};
 use ringlock_test_support::{Arm, Cluster, KEY, amount, ms, seed};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// What the guide allows for the messages between routers.
 const REACTION: Duration = Duration::from_secs(1);
@@ -103,6 +103,37 @@ async fn connect(cluster: &Cluster, limit: u16) -> Permits {
     let builder = cluster.builder().replicas(cluster.nodes.len());
     let router = builder.permits(KEY, limit).connect().await.unwrap();
     router.permits(KEY)
+}
+
+/// Imports of 24 s with the default wait pass a call for all permits. Short requests can wait for minutes.
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn patient_calls_stand_back_only_briefly_for_a_claim_that_others_ignore() {
+    let (hold, long) = (Duration::from_secs(24), Duration::from_secs(600));
+    let (cluster, mut others) = (Cluster::start(Arm::Memory, 1), JoinSet::new());
+    let (imports, requests) = (connect(&cluster, 10).await, connect(&cluster, 10).await);
+    for imports in vec![imports; 3] {
+        others
+            .spawn(async move { while imports.with(async |_| sleep(hold).await).await.is_ok() {} });
+        sleep(hold / 3).await;
+    }
+    let large = connect(&cluster, 10).await.acquire().weight(10).wait(long);
+    others.spawn(async move { drop(large.await) });
+
+    let start = Instant::now();
+    while start.elapsed() < long / 2 {
+        for (call, limit) in [
+            (requests.acquire().retry_delay(ms(100)), REACTION),
+            (requests.acquire(), 3 * hold + REACTION),
+        ] {
+            let called = Instant::now();
+            let work = async |_: &_| (called.elapsed(), sleep(ms(50)).await).0;
+            let waited = call.wait(long).with(work).await.unwrap();
+            assert!(waited <= limit, "{waited:?}");
+        }
+        sleep(ms(300)).await;
+    }
+    assert!(others.try_join_next().is_none(), "the claims were honored");
 }
 
 fn config(cases: usize) -> Config {

@@ -1,6 +1,6 @@
 use super::*;
 use crate::node::wait_queue::PermitDemand;
-use crate::operation::passing::{Claim, Holds};
+use crate::operation::passing::{Claim, Holds, WITHDRAWN};
 
 const T0: Instant = Instant::from_nanos(1_000_000_000_000);
 
@@ -167,4 +167,23 @@ fn a_claim_is_repeated_only_after_waiting_calls_could_pass() {
     assert!(claim.on_passed(T0 - ms(400), T0, own));
     let mut pass = |at| claim.on_passed(T0 + ms(at - 10), T0 + ms(at), own);
     assert!(!pass(2_145) && pass(2_146));
+}
+
+#[test]
+fn an_ignored_claim_is_withdrawn_until_it_would_have_ended() {
+    let (mut claim, own) = (Claim::default(), profile(4, None));
+    assert!(claim.on_passed(T0 - ms(400), T0, own));
+    let mut pass = |at| {
+        let is_new = claim.on_passed(T0 + ms(at - 400), T0 + ms(at), own);
+        is_new.then_some(claim.time)
+    };
+    let claims = [400, 800, 1_200, 2_145, 2_545, 2_945].map(&mut pass);
+    let (withdrawn, next) = (Some(WITHDRAWN), Some(ms(1_023)));
+    assert_eq!(claims, [None, withdrawn, None, None, next, withdrawn]);
+    let small_call = SmallCall {
+        hold: 20_000,
+        claim: WITHDRAWN.as_millis() as u64,
+        ..PATIENT
+    };
+    assert_eq!(small_call.passes_after(), 0);
 }
