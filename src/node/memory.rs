@@ -16,7 +16,7 @@ pub(crate) use self::queues::MemoryQueues;
 use super::{Interest, Node, RecallSink, ReplyTo, Watch, WatchEvent, Watchers};
 use crate::clock;
 use crate::node::wait_queue::WaitQueues;
-use crate::proto::lease::{Key, MAX_PERMITS, Permit, RecallId};
+use crate::proto::lease::{Key, Permit, RecallId};
 use crate::proto::node::lock_table::LockTable;
 use crate::proto::node::message::{
     Incarnation, NodeError, NodeErrorKind, NodeState, Reply, Request,
@@ -194,7 +194,7 @@ impl MemoryNode {
     fn freed(&self, key: &Key) {
         let free = |key: &Key| self.watchlist.notify(key, WatchEvent::Changed);
         match key.as_permit() {
-            Some(Permit::Any) => (0..MAX_PERMITS)
+            Some(Permit::Any) => (0..key.permit_limit())
                 .map(|number| key.permit(Permit::Number(number)))
                 .for_each(|permit| free(&permit)),
             _ => free(key),

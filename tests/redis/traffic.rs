@@ -190,6 +190,27 @@ async fn a_reader_of_a_free_key_costs_five_commands() {
     }
 }
 
+#[tokio::test]
+async fn a_canceled_call_reads_only_the_permits_that_exist() {
+    let server = RedisServer::start();
+    let builder = Router::builder().node("a", server.url()).init(Init::Now);
+    let builder = builder.permits("api/", 10).on_current_runtime();
+    let router = builder.connect().await.unwrap();
+    let permits = router.permits("api/x");
+    let reads = || {
+        let info: redis::InfoDict = redis::cmd("INFO").query(&mut server.client()).unwrap();
+        let counts = ["keyspace_hits", "keyspace_misses"].map(|it| info.get::<u64>(it).unwrap());
+        counts.iter().sum::<u64>()
+    };
+    let (before, mut call) = (reads(), permits.acquire().weight(10).into_future());
+    assert!(futures_util::poll!(&mut call).is_pending());
+    eventually(TEST_TIMEOUT, "it is granted", || reads() >= before + 10).await;
+    drop(call);
+    assert!(router.drained().await);
+    assert!(reads() - before < 100, "{} reads", reads() - before);
+    drop(permits.try_acquire().weight(10).await.unwrap());
+}
+
 /// The batches of the differential test give each key a counter of its own.
 #[tokio::test]
 async fn readers_that_share_an_increment_get_the_specified_counts() {

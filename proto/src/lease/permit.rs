@@ -33,6 +33,8 @@ pub(super) struct PermitKey {
     /// The length of the semaphore's key.
     route: usize,
     permit: Permit,
+    /// See [`Key::permit_limit`].
+    limit: u16,
 }
 
 #[doc(hidden)]
@@ -40,6 +42,12 @@ impl Key {
     /// Returns the key of a permit of this semaphore. If `self` is a permit, its semaphore is used.
     #[must_use]
     pub fn permit(&self, permit: Permit) -> Self {
+        self.permit_among(permit, MAX_PERMITS)
+    }
+
+    /// Like [`Self::permit`], for a request under a view in which the semaphore has `limit` permits.
+    #[must_use]
+    pub fn permit_among(&self, permit: Permit, limit: u16) -> Self {
         let mut name = self.permit_prefix();
         match permit {
             Permit::Number(number) => name.extend_from_slice(number.to_string().as_bytes()),
@@ -49,7 +57,16 @@ impl Key {
             name,
             route: self.route().len(),
             permit,
+            limit,
         })))
+    }
+
+    /// Returns how many permits a release of [`Permit::Any`] looks at (Q4). Comparisons of keys ignore it.
+    pub fn permit_limit(&self) -> u16 {
+        match &self.0 {
+            KeyBytes::Permit(permit) => permit.limit,
+            _ => MAX_PERMITS,
+        }
     }
 
     /// Returns the part of this semaphore's permit names that precedes the number.

@@ -55,7 +55,10 @@ impl LockTable {
         semaphore: &Key,
         token: &Token,
     ) -> Reply {
-        let is_permit = |key: &Key| key.as_permit().is_some() && key.route() == semaphore.route();
+        let is_permit = |key: &Key| {
+            matches!(key.as_permit(), Some(Permit::Number(it)) if it < semaphore.permit_limit())
+                && key.route() == semaphore.route()
+        };
         let mut reply = Reply::Missing;
         self.entries.retain(|key, entry| {
             let is_ours = entry.is_held_by(token) && is_permit(key);

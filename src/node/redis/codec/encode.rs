@@ -10,7 +10,7 @@ use crate::node::redis::codec::stamp;
 use crate::node::redis::resp::encoder::{
     array, bulk, bulk_number, bulk_with_prefix, command, number,
 };
-use crate::proto::lease::{Key, MAX_PERMITS, Token, Ttl};
+use crate::proto::lease::{Key, Token, Ttl};
 use crate::proto::membership::seal::seal_ballot;
 use crate::proto::node::lossy::COUNTER_BASE;
 use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
@@ -391,7 +391,7 @@ impl Dialect {
     }
 
     pub(super) fn release_any(&self, key: &Key, token: &Token, reply_mark: u32, out: &mut Vec<u8>) {
-        let (permits, max) = (self.permits_of(key), MAX_PERMITS.to_string());
+        let (permits, max) = (self.permits_of(key), key.permit_limit().to_string());
         let arguments = [&*token.stored(), max.as_bytes()];
         self.call(Script::ReleaseAny, &[&permits], &arguments, reply_mark, out);
     }
