@@ -76,8 +76,13 @@ impl Lease {
         // neither, and finish before the release is sent.
         let is_awaited = why.is_some() && self.context.lifecycle.is_shut();
         let _release = is_awaited.then(|| self.context.outstanding.start());
-        let (ending, loss) =
-            self.update(|lease_state| (lease_state.end(why, now), lease_state.ended()));
+        let (ending, loss, _expiry) = self.update(|lease_state| {
+            let ending = lease_state.end(why, now);
+            // The holder may see an expiry, and call `drained`, before this thread has sent the release.
+            let is_expiry = ending.is_some() && why.is_none();
+            let release = is_expiry.then(|| self.context.outstanding.start());
+            (ending, lease_state.ended(), release)
+        });
         let Some(ending) = ending else { return loss };
         self.finish(ending, now);
         loss.filter(|_| loss != why)
