@@ -176,6 +176,7 @@ settings! {
     [] AcquirePermit.each, like Acquire {
         ttl(ttl: Duration);
         wait(wait: Duration);
+        retry_delay(delay: Duration) ". The call takes any free permits, even if others have waited longer or a larger call is collecting them";
         keep_alive();
         keep_alive_every(interval: Duration);
         max_hold(limit: Duration);
@@ -189,7 +190,7 @@ impl AcquirePermit {
     /// Sets the number of permits to acquire, all or nothing. Defaults to one.
     ///
     /// A call holds none of its permits while it waits. Once the calls before it are served, it is served
-    /// within three times the longest hold, provided that smaller calls can wait as long.
+    /// within three times the longest hold, provided that smaller calls can wait as long and do not poll.
     pub fn weight(mut self, permits: u16) -> Self {
         self.weight = permits;
         self
@@ -304,6 +305,9 @@ impl AcquirePermit {
     /// Takes free permits directly, unless others wait for them. Otherwise waits in the lane.
     async fn win(&self, call: &AcquirePermitCall, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
         let (leases, is_one_try) = (&self.each.leases, self.each.retry.is_one_try());
+        if !is_one_try && self.each.retry.retry_delay.is_some() {
+            return Box::pin(call.poll(attempts)).await;
+        }
         let mut misses = 0;
         loop {
             call.limit(&leases.nodes())?;

@@ -90,6 +90,7 @@ settings! {
         weight(permits: u16);
         ttl(ttl: Duration);
         wait(wait: Duration);
+        retry_delay(delay: Duration);
         keep_alive();
         keep_alive_every(interval: Duration);
         max_hold(limit: Duration);

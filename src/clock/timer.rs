@@ -3,6 +3,9 @@
 //! A multi-threaded runtime fires no timer while the worker that drove them last is blocked, even if
 //! all others are idle. A caller would then miss its deadline, or the loss of its lease. So the timers
 //! of such callers run on one of ringlock's threads.
+//!
+//! A single-threaded runtime keeps its timers, in order with the application's. With in-memory nodes, a thread
+//! stands by in case that runtime is blocked, as when a test joins threads that use its handle.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -11,7 +14,14 @@ use std::task::Poll;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use tokio::runtime::{Handle, RuntimeFlavor};
+use futures_util::future::{FutureExt, OptionFuture};
+use tokio::runtime::{Handle, Id, RuntimeFlavor};
+use tokio::time::Sleep;
+
+use crate::clock::paused;
+
+/// How long a single-threaded runtime gets to fire a timer that is due.
+const STANDBY_DELAY: Duration = Duration::from_millis(10);
 
 /// One of ringlock's threads, whose runtime lasts as long as this value.
 pub(crate) trait TimerThread: Send + Sync {
@@ -34,22 +44,45 @@ fn find_thread() -> Option<Arc<dyn TimerThread>> {
     running.min_by_key(Arc::strong_count)
 }
 
+fn is_own_thread(runtime: Id) -> bool {
+    let threads = THREADS.load();
+    let mut running = threads
+        .iter()
+        .flat_map(|it| it.iter().filter_map(Weak::upgrade));
+    running.any(|it| it.runtime().is_some_and(|it| it.id() == runtime))
+}
+
+/// Creates a timer on `thread`, or else on the current runtime.
+fn timer_on(thread: Option<&dyn TimerThread>, span: Duration) -> Sleep {
+    let _entered = thread.and_then(TimerThread::runtime).map(Handle::enter);
+    tokio::time::sleep(span)
+}
+
+async fn stand_by(thread: Arc<dyn TimerThread>, span: Duration) {
+    for span in [span, STANDBY_DELAY] {
+        timer_on(Some(&*thread), span).await;
+    }
+}
+
 /// Sleeps for `span`, or less if the task moves to another runtime, as when it outlives a test.
 pub(super) async fn sleep(span: Duration) {
-    let (runtime, thread) = {
+    let (runtime, thread, mut standby) = {
         let runtime = Handle::current();
         let has_workers = runtime.runtime_flavor() != RuntimeFlavor::CurrentThread;
-        (runtime.id(), has_workers.then(find_thread).flatten())
+        let needs_standby =
+            !has_workers && paused::has_memory_nodes_in_real_time() && !is_own_thread(runtime.id());
+        let standby = needs_standby.then(find_thread).flatten();
+        let standby = OptionFuture::from(standby.map(|it| Box::pin(stand_by(it, span))));
+        (
+            runtime.id(),
+            has_workers.then(find_thread).flatten(),
+            standby,
+        )
     };
-    let mut timer = pin!({
-        let _entered = thread
-            .as_ref()
-            .and_then(|it| it.runtime())
-            .map(Handle::enter);
-        tokio::time::sleep(span)
-    });
+    let mut timer = pin!(timer_on(thread.as_deref(), span));
     poll_fn(|context| match Handle::try_current() {
         Ok(current) if current.id() != runtime => Poll::Ready(()),
+        _ if standby.poll_unpin(context) == Poll::Ready(Some(())) => Poll::Ready(()),
         _ => timer.as_mut().poll(context),
     })
     .await;

@@ -76,6 +76,7 @@ impl Leases {
         let queues = LocalQueue::new(Arc::clone(&context.counters));
         let leases = Arc::new(Self {
             membership,
+            readiness: Arc::new(Readiness::new(config.connect_timeout, &executor)),
             executor,
             idle: IdleLeases::new(&queues),
             queues,
@@ -87,7 +88,6 @@ impl Leases {
                 Arc::new(TokenLabel::new(defaults.label.clone(), None))
             }),
             defaults,
-            readiness: Arc::new(Readiness::new(config.connect_timeout)),
             reserved: OnceLock::new(),
             state_prefix: config
                 .reserved_keys()

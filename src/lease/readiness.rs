@@ -3,6 +3,8 @@
 //! A router exists before it has connected. Until then it has no nodes to send requests to, so every
 //! call first waits here.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -11,7 +13,9 @@ use tokio::sync::watch;
 use crate::clock;
 use crate::error::Error;
 use crate::proto::time::Instant;
+use crate::runtime::executor::Executor;
 use crate::runtime::lifecycle::Lifecycle;
+use crate::runtime::shared_work::{SharedWork, help};
 
 /// The state of a router's connect.
 #[derive(Debug)]
@@ -20,14 +24,17 @@ pub(crate) struct Readiness {
     /// Why the router has not connected, once that is known. Also signals every other change.
     obstacle: watch::Sender<Option<Error>>,
     connect_timeout: Duration,
+    /// The connect of a lazy router.
+    pub(crate) connect: Option<Arc<SharedWork>>,
 }
 
 impl Readiness {
-    pub(super) fn new(connect_timeout: Duration) -> Self {
+    pub(super) fn new(connect_timeout: Duration, executor: &Executor) -> Self {
         Self {
             is_connected: AtomicBool::new(false),
             obstacle: watch::Sender::new(None),
             connect_timeout,
+            connect: executor.shared_work(),
         }
     }
 
@@ -75,7 +82,8 @@ impl Readiness {
             self.is_connected() || lifecycle.is_shut() || obstacle.as_ref().is_some_and(is_final)
         });
         let limit = deadline.unwrap_or_else(|| clock::now() + self.connect_timeout);
-        clock::within(Some(limit), async { drop(over.await) }).await;
+        let over = pin!(clock::within(Some(limit), async { drop(over.await) }));
+        help(self.connect.as_deref(), over).await;
         lifecycle.check()?;
         self.check()
     }

@@ -160,7 +160,7 @@ impl Connector {
                 () = self.retry(|error| readiness.set_obstacle(error)) => {}
             }
         };
-        leases.executor.spawn_for_caller(work);
+        (leases.executor).spawn_for_callers(leases.readiness.connect.clone(), work);
         Ok(())
     }
 

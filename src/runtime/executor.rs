@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::runtime::application::ApplicationContext;
 use crate::runtime::fork::ProcessOrigin;
 use crate::runtime::helper;
+use crate::runtime::shared_work::SharedWork;
 use crate::runtime::thread::Thread;
 
 /// Spawns tasks on one runtime. An executor and its tasks keep their thread running.
@@ -36,8 +37,8 @@ enum Host {
     Thread(Arc<Thread>),
     /// The application's runtime, at its request.
     Application(Handle),
-    /// The runtime of a test, and a thread for when that runtime has ended.
-    Test(Handle, Arc<Thread>),
+    /// A single-threaded runtime that uses in-memory nodes, and a thread for when it has ended.
+    Borrowed(Handle, Arc<Thread>),
 }
 
 impl Executor {
@@ -71,7 +72,7 @@ impl Executor {
     /// Makes the default executor use the application's timers, which a test may pause.
     pub(crate) fn follow_test_clock(&mut self) {
         if let (Host::Pool(thread), Some(runtime)) = (&self.host, &self.application.runtime) {
-            self.host = Host::Test(runtime.clone(), Arc::clone(thread));
+            self.host = Host::Borrowed(runtime.clone(), Arc::clone(thread));
         }
     }
 
@@ -92,7 +93,7 @@ impl Executor {
     pub(crate) fn for_node(&self, nodes: usize) -> Self {
         let host = match &self.host {
             Host::Pool(_) if nodes == 1 => None,
-            Host::Pool(_) | Host::Test(..) => self.node_threads.next().map(Host::Pool).ok(),
+            Host::Pool(_) | Host::Borrowed(..) => self.node_threads.next().map(Host::Pool).ok(),
             Host::Thread(_) | Host::Application(_) => None,
         };
         Self {
@@ -103,7 +104,7 @@ impl Executor {
 
     /// Returns the runtime of the tasks, if the application can block it.
     pub(crate) fn blockable_runtime(&self) -> Option<Id> {
-        matches!(self.host, Host::Application(_) | Host::Test(..)).then(|| self.runtime().id())
+        matches!(self.host, Host::Application(_) | Host::Borrowed(..)).then(|| self.runtime().id())
     }
 
     /// Returns true if a call that is created now will run on one of ringlock's threads.
@@ -114,7 +115,7 @@ impl Executor {
     pub(crate) fn runtime(&self) -> &Handle {
         match &self.host {
             Host::Pool(thread) | Host::Thread(thread) => &thread.runtime,
-            Host::Application(runtime) | Host::Test(runtime, _) => runtime,
+            Host::Application(runtime) | Host::Borrowed(runtime, _) => runtime,
         }
     }
 
@@ -126,21 +127,32 @@ impl Executor {
         self.spawn_boxed(Box::pin(work));
     }
 
-    /// Spawns `work` that the caller waits for; see [`Self::caller_runtime`].
-    pub(crate) fn spawn_for_caller(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let mut executor = self.clone();
-        if let (Host::Pool(thread), Some(runtime)) = (&self.host, self.caller_runtime()) {
-            executor.host = Host::Test(runtime, Arc::clone(thread));
-        }
-        executor.spawn(work);
+    /// Returns a place for work that callers wait for, if they must be able to run it themselves.
+    pub(crate) fn shared_work(&self) -> Option<Arc<SharedWork>> {
+        let applies = self.is_embedded && matches!(self.host, Host::Pool(_) | Host::Borrowed(..));
+        applies.then(Arc::default)
     }
 
-    /// Returns the caller's runtime if it is single-threaded and the nodes are in memory. A test then does
-    /// not race another thread for its own calls. Renewals stay on ringlock's threads.
-    pub(crate) fn caller_runtime(&self) -> Option<Handle> {
-        let applies = self.is_embedded && matches!(self.host, Host::Pool(_));
-        let runtime = applies.then(Handle::try_current)?.ok();
-        runtime.filter(|it| it.runtime_flavor() == RuntimeFlavor::CurrentThread)
+    /// Spawns `work` that callers wait for. If it runs on a single-threaded runtime of the application, it
+    /// is also put into `shared`, which is from [`Self::shared_work`].
+    pub(crate) fn spawn_for_callers(
+        &self,
+        shared: Option<Arc<SharedWork>>,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let mut executor = self.clone();
+        if let (Host::Pool(thread), Ok(runtime)) = (&self.host, Handle::try_current())
+            && runtime.runtime_flavor() == RuntimeFlavor::CurrentThread
+            && shared.is_some()
+        {
+            executor.host = Host::Borrowed(runtime, Arc::clone(thread));
+        }
+        match (&executor.host, shared) {
+            (Host::Borrowed(..), Some(shared)) => {
+                executor.spawn(shared.start(self.application.attach(work)));
+            }
+            _ => self.spawn(work),
+        }
     }
 
     /// Spawns `work`, and calls `on_end` after it has finished, panicked or been dropped with its
@@ -195,7 +207,7 @@ impl Drop for Task {
     fn drop(&mut self) {
         if self.origin.is_forked_child() {
             std::mem::forget(self.work.take());
-        } else if let (Host::Test(_, thread), Some(_)) = (&self.host, &self.work) {
+        } else if let (Host::Borrowed(_, thread), Some(_)) = (&self.host, &self.work) {
             // The router may be in a `static` that other tests use.
             thread.runtime.spawn(Self {
                 work: self.work.take(),

@@ -4,10 +4,8 @@
 //! batches, and then queues again at the tail. While its first caller waits for several permits, a second
 //! dispatcher queues behind it for the smaller calls, so that they pass it as other processes would (U9).
 
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -48,10 +46,9 @@ const ANY_WEIGHT: u16 = u16::MAX;
 
 /// Starts the dispatcher of a new lane. It ends with the last caller, or when the router is closed.
 pub(super) fn spawn(open: OpenLane) {
-    let lane = Arc::clone(&open.lane);
-    let leases = Arc::clone(&lane.unit.each.leases);
+    let leases = Arc::clone(&open.lane.unit.each.leases);
     let executor = leases.executor.clone();
-    *lane.task.lock() = Some(Box::pin(async move {
+    executor.spawn_for_callers(open.lane.dispatcher.clone(), async move {
         // In this order, so that a shutdown waits for the release of uncollected grants.
         let (_active, open) = (leases.active_calls.enter(), open);
         tokio::select! {
@@ -60,12 +57,7 @@ pub(super) fn spawn(open: OpenLane) {
             () = open.close_when_empty() => {}
             () = serve(&open, ANY_WEIGHT) => {}
         }
-    }));
-    let lane = scopeguard::guard(lane, |it| drop(it.task.lock().take()));
-    executor.spawn_for_caller(poll_fn(move |context| match &mut *lane.task.lock() {
-        Some(task) => task.as_mut().poll(context),
-        None => Poll::Ready(()),
-    }));
+    });
 }
 
 /// Serves the callers that need fewer than `below` permits. Never completes.

@@ -13,9 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
 
 use crate::acquire::permits::call::AcquirePermitCall;
@@ -29,24 +27,16 @@ use crate::node::MemoryQueues;
 use crate::proto::lease::Key;
 use crate::proto::operation::waiting::{CallTimes, collection_time};
 use crate::proto::time::Instant;
+use crate::runtime::shared_work::{SharedWork, help};
 use crate::runtime::shrink::shrink_if_sparse;
 
 /// What one router knows about its semaphores.
 #[derive(Default)]
 pub(crate) struct Semaphores {
     /// Each lane here has a dispatcher.
-    lanes: Mutex<HashMap<LaneId, Arc<Lane>>>,
+    lanes: Mutex<HashMap<Key, Arc<Lane>>>,
     pub(super) history: Arc<History>,
     pub(super) local_queues: Arc<MemoryQueues>,
-}
-
-/// A semaphore, and the runtime of its callers if their dispatcher runs there. Each such runtime has its own
-/// lane, so that none depends on another one.
-type LaneId = (Key, Option<runtime::Id>);
-
-fn lane_id(call: &AcquirePermitCall) -> LaneId {
-    let runtime = call.each.leases.executor.caller_runtime();
-    (call.semaphore.clone(), runtime.map(|it| it.id()))
 }
 
 /// When a call started, and a serial number.
@@ -55,9 +45,8 @@ type CallerId = (Instant, u64);
 pub(super) struct Lane {
     /// A call for one permit of the lane's semaphore.
     pub(super) unit: AcquirePermitCall,
-    id: LaneId,
-    /// The dispatcher. The last caller drops one whose runtime may never run again.
-    pub(super) task: Mutex<Option<BoxFuture<'static, ()>>>,
+    /// The dispatcher, if callers help to run it.
+    pub(super) dispatcher: Option<Arc<SharedWork>>,
     state: Mutex<State>,
     /// Notified when a caller comes or goes.
     pub(super) changed: Notify,
@@ -77,6 +66,12 @@ struct State {
     canceled: Option<Outstanding>,
 }
 
+impl State {
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.grants.is_empty()
+    }
+}
+
 struct Waiting {
     /// Has no deadline, because an attempt that it cut short would look like an outage to all.
     call: AcquirePermitCall,
@@ -91,34 +86,33 @@ struct Waiting {
 impl Semaphores {
     pub(super) fn has_waiters(&self, call: &AcquirePermitCall) -> bool {
         let lanes = self.lanes.lock();
-        let lane = lanes.get(&lane_id(call));
+        let lane = lanes.get(&call.semaphore);
         lane.is_some_and(|it| !it.state.lock().waiting.is_empty())
     }
 
     /// Adds `call` to its lane, after its own attempt has met `refusal` and it has failed to collect
     /// `misses` grants. Calls `spawn` for a new lane.
     pub(super) fn join<'a>(
-        self: &Arc<Self>,
+        self: &'a Arc<Self>,
         call: &'a AcquirePermitCall,
         refusal: Option<Error>,
         misses: u32,
         spawn: fn(OpenLane),
     ) -> Caller<'a> {
         let (mut lanes, mut is_new) = (self.lanes.lock(), false);
-        let lane = lanes.entry(lane_id(call)).or_insert_with_key(|id| {
+        let lane = lanes.entry(call.semaphore.clone()).or_insert_with(|| {
             is_new = true;
             Arc::new(Lane {
                 unit: AcquirePermitCall {
                     weight: 1,
                     ..call.clone()
                 },
-                id: id.clone(),
-                task: Mutex::default(),
+                dispatcher: call.each.leases.executor.shared_work(),
                 state: Mutex::default(),
                 changed: Notify::new(),
             })
         });
-        let caller = lane.push(call, refusal, misses);
+        let caller = lane.push(self, call, refusal, misses);
         drop(lanes);
         if is_new {
             spawn(OpenLane {
@@ -127,6 +121,18 @@ impl Semaphores {
             });
         }
         caller
+    }
+
+    /// Keeps further callers out of `lane`, if its state `is_due`.
+    fn close_if(&self, lane: &Arc<Lane>, is_due: fn(&State) -> bool) -> bool {
+        let mut lanes = self.lanes.lock();
+        let is_due = is_due(&lane.state.lock());
+        let listed = lanes.get(&lane.unit.semaphore);
+        if is_due && listed.is_some_and(|it| Arc::ptr_eq(it, lane)) {
+            lanes.remove(&lane.unit.semaphore);
+            shrink_if_sparse(&mut lanes);
+        }
+        is_due
     }
 }
 
@@ -147,7 +153,7 @@ impl OpenLane {
     pub(super) async fn close_when_empty(&self) {
         loop {
             let changed = self.lane.changed.notified();
-            if self.close_if(|state| state.waiting.is_empty() && state.grants.is_empty()) {
+            if self.semaphores.close_if(&self.lane, State::is_empty) {
                 return;
             }
             let due = |(&id, grant): (&CallerId, &(_, Instant))| (grant.1, id);
@@ -159,22 +165,11 @@ impl OpenLane {
             }
         }
     }
-
-    fn close_if(&self, is_due: fn(&State) -> bool) -> bool {
-        let mut lanes = self.semaphores.lanes.lock();
-        let is_due = is_due(&self.lane.state.lock());
-        let listed = lanes.get(&self.lane.id);
-        if is_due && listed.is_some_and(|it| Arc::ptr_eq(it, &self.lane)) {
-            lanes.remove(&self.lane.id);
-            shrink_if_sparse(&mut lanes);
-        }
-        is_due
-    }
 }
 
 impl Drop for OpenLane {
     fn drop(&mut self) {
-        self.close_if(|_| true);
+        self.semaphores.close_if(&self.lane, |_| true);
         let _state = std::mem::take(&mut *self.lane.state.lock());
     }
 }
@@ -182,6 +177,7 @@ impl Drop for OpenLane {
 impl Lane {
     fn push<'a>(
         self: &Arc<Self>,
+        semaphores: &'a Semaphores,
         call: &'a AcquirePermitCall,
         refusal: Option<Error>,
         misses: u32,
@@ -205,6 +201,7 @@ impl Lane {
         state.waiting.insert(id, waiting);
         self.changed.notify_waiters();
         Caller {
+            semaphores,
             lane: Arc::clone(self),
             call,
             id,
@@ -342,6 +339,7 @@ impl Drop for Batch<'_> {
 
 /// A call's place in its lane. Dropping it leaves the lane, and releases an uncollected grant.
 pub(super) struct Caller<'a> {
+    semaphores: &'a Semaphores,
     lane: Arc<Lane>,
     call: &'a AcquirePermitCall,
     id: CallerId,
@@ -354,12 +352,14 @@ impl Caller<'_> {
     pub(super) async fn wait(mut self, attempts: &mut u32) -> Result<Option<Vec<Guard>>, Error> {
         let limits = self.call.limits;
         let _waiting = self.call.each.leases.counters().waiting.enter();
-        let mut done = clock::within(limits.deadline, &mut self.done).await;
+        let mut result = help(self.lane.dispatcher.as_deref(), &mut self.done);
+        let mut done = clock::within(limits.deadline, &mut result).await;
         // However short its wait is, a call gets the time for one reply.
         if done.is_none() && (self.lane.obstacle().is_none() || self.lane.state.lock().batches > 0)
         {
-            done = clock::within(limits.answer_by(), &mut self.done).await;
+            done = clock::within(limits.answer_by(), &mut result).await;
         }
+        drop(result);
         let mut state = self.lane.state.lock();
         if done.is_none() {
             self.await_batch(&mut state);
@@ -385,13 +385,15 @@ impl Drop for Caller<'_> {
         self.await_batch(&mut state);
         self.lane.finish(&mut state, self.id, Ok(()));
         let _grant = state.grants.remove(&self.id);
-        let is_empty = state.waiting.is_empty() && state.grants.is_empty();
+        let is_empty = state.is_empty();
         drop(state);
         if is_empty {
             self.lane.changed.notify_waiters();
-            // On that runtime's only thread, no caller can join meanwhile.
-            if self.lane.id.1.is_some() && self.lane.id == lane_id(self.call) {
-                let _task = self.lane.task.try_lock().and_then(|mut it| it.take());
+            // The dispatcher's runtime may never run again.
+            if let Some(dispatcher) = &self.lane.dispatcher
+                && self.semaphores.close_if(&self.lane, State::is_empty)
+            {
+                dispatcher.cancel();
             }
         }
     }

@@ -32,6 +32,35 @@ async fn assert_free(cluster: &Cluster, router: &Router) {
 }
 
 #[tokio::test]
+async fn a_polling_call_waits_only_for_a_free_permit() {
+    for (arm, replicas) in ARMS.into_iter().flat_map(|arm| [(arm, 1), (arm, 3)]) {
+        let cluster = Cluster::start(arm, 3);
+        let router = router(&cluster, replicas).await;
+        let permits = router.permits(KEY);
+        let polling = |wait| {
+            permits
+                .acquire()
+                .retry_delay(ms(10))
+                .wait(wait)
+                .keep_alive()
+        };
+        let _long = polling(TEST_TIMEOUT).await.unwrap();
+        let large = permits.acquire().weight(PERMITS).wait(TEST_TIMEOUT);
+        let large = tokio::spawn(large.into_future());
+        eventually(TEST_TIMEOUT, "it waits", || router.stats().waiting == 1).await;
+
+        let second = polling(TEST_TIMEOUT).weight(PERMITS - 1).await.unwrap();
+        let error = polling(ms(100)).await.unwrap_err();
+        assert!(matches!(error, Error::TimedOut { .. }), "{error}");
+        let third = tokio::spawn(polling(TEST_TIMEOUT).into_future());
+        eventually(TEST_TIMEOUT, "both wait", || router.stats().waiting == 2).await;
+        drop(second);
+        drop(third.await.unwrap().unwrap());
+        assert!(!large.is_finished());
+    }
+}
+
+#[tokio::test]
 async fn permit_holders_are_limited() {
     for (arm, replicas) in ARMS.into_iter().flat_map(|arm| [(arm, 1), (arm, 3)]) {
         let cluster = Cluster::start(arm, 3);

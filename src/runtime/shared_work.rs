@@ -1,0 +1,180 @@
+//! Background work that its waiting callers can also run.
+//!
+//! For in-memory nodes, such work is a task on the caller's single-threaded runtime, so that a test does not
+//! race another thread. But a test may block that runtime, for example to join its threads. So whoever waits
+//! for the work polls it too.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, ThreadId};
+
+use futures_util::future::BoxFuture;
+use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::task::coop;
+
+/// A future with one task and any number of helpers. It is empty unless the executor has shared the work.
+#[derive(Default)]
+pub(crate) struct SharedWork {
+    work: Mutex<Option<BoxFuture<'static, ()>>>,
+    pollers: Arc<Pollers>,
+}
+
+/// The waker of the work.
+#[derive(Default)]
+struct Pollers {
+    is_due: AtomicBool,
+    task: AtomicWaker,
+    helpers: Mutex<Helpers>,
+}
+
+#[derive(Default)]
+struct Helpers {
+    /// For each thread, its helpers in the order of their last polls.
+    by_thread: HashMap<ThreadId, BTreeMap<u64, Waker>>,
+    polls: u64,
+}
+
+impl Wake for Pollers {
+    fn wake(self: Arc<Self>) {
+        if !self.is_due.swap(true, Ordering::SeqCst) {
+            self.notify();
+        }
+    }
+}
+
+impl Pollers {
+    /// Wakes the task, and one helper on each thread. Waking all would take quadratic time.
+    fn notify(&self) {
+        self.task.wake();
+        let helpers = self.helpers.lock();
+        let threads = helpers.by_thread.values();
+        let latest = threads.filter_map(|it| it.values().next_back().cloned());
+        let latest: Vec<_> = latest.collect();
+        drop(helpers);
+        latest.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl SharedWork {
+    /// Shares `work`, and returns its task.
+    pub(super) fn start(
+        self: Arc<Self>,
+        work: BoxFuture<'static, ()>,
+    ) -> impl Future<Output = ()> + use<> {
+        *self.work.lock() = Some(work);
+        Arc::clone(&self.pollers).wake();
+        std::future::poll_fn(move |context| {
+            self.pollers.task.register(context.waker());
+            self.poll_if_due()
+        })
+    }
+
+    /// Drops the work, unless it is an ordinary task.
+    pub(crate) fn cancel(&self) {
+        let _work = self.work.lock().take();
+        self.pollers.task.wake();
+    }
+
+    fn poll_if_due(&self) -> Poll<()> {
+        let Some(mut slot) = self.work.try_lock() else {
+            return Poll::Pending;
+        };
+        if self.pollers.is_due.swap(false, Ordering::SeqCst)
+            && let Some(mut work) = slot.take()
+        {
+            let waker = Waker::from(Arc::clone(&self.pollers));
+            let polled = work.as_mut().poll(&mut Context::from_waker(&waker));
+            *slot = polled.is_pending().then_some(work);
+        }
+        let is_over = slot.is_none();
+        drop(slot);
+        if is_over {
+            self.pollers.task.wake();
+        }
+        // Those who were woken meanwhile may have found the mutex locked.
+        self.notify_if_due();
+        if is_over {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    }
+
+    fn notify_if_due(&self) {
+        if self.pollers.is_due.load(Ordering::SeqCst) {
+            self.pollers.notify();
+        }
+    }
+}
+
+impl fmt::Debug for SharedWork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedWork").finish_non_exhaustive()
+    }
+}
+
+/// Awaits `wait`, and runs `work` meanwhile.
+pub(crate) fn help<F: Future + Unpin>(work: Option<&SharedWork>, wait: F) -> Helper<'_, F> {
+    Helper {
+        work,
+        place: None,
+        wait,
+    }
+}
+
+/// See [`help`].
+pub(crate) struct Helper<'a, F> {
+    work: Option<&'a SharedWork>,
+    place: Option<(ThreadId, u64)>,
+    wait: F,
+}
+
+impl<F> Helper<'_, F> {
+    /// Makes this the first helper of the current thread to be woken, or without a `waker` removes it.
+    fn register(&mut self, work: &SharedWork, waker: Option<&Waker>) {
+        let mut helpers = work.pollers.helpers.lock();
+        if let Some((thread, poll)) = self.place.take() {
+            let others = helpers.by_thread.entry(thread).or_default();
+            others.remove(&poll);
+            if others.is_empty() {
+                helpers.by_thread.remove(&thread);
+            }
+        }
+        if let Some(waker) = waker {
+            helpers.polls += 1;
+            let (thread, poll) = *self.place.insert((thread::current().id(), helpers.polls));
+            let others = helpers.by_thread.entry(thread).or_default();
+            others.insert(poll, waker.clone());
+        }
+    }
+}
+
+impl<F: Future + Unpin> Future for Helper<'_, F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        // The work has timers, which need a runtime.
+        if let Some(work) = self.work.filter(|_| Handle::try_current().is_ok()) {
+            self.register(work, Some(context.waker()));
+            // A runtime that is blocked would not wake work that has used up its budget.
+            let mut step = coop::unconstrained(std::future::poll_fn(|_| work.poll_if_due()));
+            let _ = Pin::new(&mut step).poll(context);
+        }
+        Pin::new(&mut self.wait).poll(context)
+    }
+}
+
+impl<F> Drop for Helper<'_, F> {
+    fn drop(&mut self) {
+        if let Some(work) = self.work {
+            self.register(work, None);
+            work.notify_if_due();
+        }
+    }
+}
