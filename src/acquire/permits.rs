@@ -5,6 +5,7 @@ mod dispatcher;
 mod guard;
 mod history;
 mod lane;
+mod polling;
 
 use std::fmt;
 use std::pin::pin;
@@ -306,7 +307,7 @@ impl AcquirePermit {
     async fn win(&self, call: &AcquirePermitCall, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
         let (leases, is_one_try) = (&self.each.leases, self.each.retry.is_one_try());
         if !is_one_try && self.each.retry.retry_delay.is_some() {
-            return Box::pin(call.poll(attempts)).await;
+            return Box::pin(self.semaphores.pollers.poll(call, attempts)).await;
         }
         let mut misses = 0;
         loop {

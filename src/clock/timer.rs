@@ -21,7 +21,7 @@ use tokio::time::Sleep;
 use crate::clock::paused;
 
 /// How long a single-threaded runtime gets to fire a timer that is due.
-const STANDBY_DELAY: Duration = Duration::from_millis(10);
+pub(crate) const STANDBY_DELAY: Duration = Duration::from_millis(10);
 
 /// One of ringlock's threads, whose runtime lasts as long as this value.
 pub(crate) trait TimerThread: Send + Sync {
@@ -52,6 +52,14 @@ fn is_own_thread(runtime: Id) -> bool {
     running.any(|it| it.runtime().is_some_and(|it| it.id() == runtime))
 }
 
+/// Returns the thread that stands by for `runtime`, if it needs one.
+pub(crate) fn standby_for(runtime: &Handle) -> Option<Arc<dyn TimerThread>> {
+    let is_needed = runtime.runtime_flavor() == RuntimeFlavor::CurrentThread
+        && paused::has_memory_nodes_in_real_time()
+        && !is_own_thread(runtime.id());
+    is_needed.then(find_thread).flatten()
+}
+
 /// Creates a timer on `thread`, or else on the current runtime.
 fn timer_on(thread: Option<&dyn TimerThread>, span: Duration) -> Sleep {
     let _entered = thread.and_then(TimerThread::runtime).map(Handle::enter);
@@ -69,9 +77,7 @@ pub(super) async fn sleep(span: Duration) {
     let (runtime, thread, mut standby) = {
         let runtime = Handle::current();
         let has_workers = runtime.runtime_flavor() != RuntimeFlavor::CurrentThread;
-        let needs_standby =
-            !has_workers && paused::has_memory_nodes_in_real_time() && !is_own_thread(runtime.id());
-        let standby = needs_standby.then(find_thread).flatten();
+        let standby = standby_for(&runtime);
         let standby = OptionFuture::from(standby.map(|it| Box::pin(stand_by(it, span))));
         (
             runtime.id(),

@@ -14,12 +14,12 @@ use tokio::runtime::Handle;
 
 pub(crate) use self::queues::MemoryQueues;
 use super::{Interest, Node, RecallSink, ReplyTo, Watch, WatchEvent, Watchers};
-use crate::clock;
+use crate::clock::{self, timer};
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, Permit, RecallId};
 use crate::proto::node::lock_table::LockTable;
 use crate::proto::node::message::{
-    Incarnation, NodeError, NodeErrorKind, NodeState, Reply, Request,
+    Answer, Incarnation, NodeError, NodeErrorKind, NodeState, Reply, Request,
 };
 use crate::proto::time::Instant;
 use crate::runtime::random;
@@ -212,6 +212,32 @@ impl MemoryNode {
     }
 }
 
+/// Sends `answer` at `due`, from the caller's runtime unless that is blocked.
+fn send_at(due: Instant, reply: ReplyTo, answer: Answer) {
+    // Without a runtime, no caller waits.
+    let Ok(runtime) = Handle::try_current() else {
+        return;
+    };
+    let pending = Arc::new(Mutex::new(Some((reply, answer))));
+    let send = |due| {
+        let pending = Arc::clone(&pending);
+        async move {
+            clock::sleep_until(due).await;
+            let unsent = pending.lock().take();
+            unsent
+                .into_iter()
+                .for_each(|(reply, answer)| reply.send(answer));
+        }
+    };
+    runtime.spawn(send(due));
+    if let Some(standby) = timer::standby_for(&runtime)
+        .as_ref()
+        .and_then(|it| it.runtime())
+    {
+        standby.spawn(send(due + timer::STANDBY_DELAY));
+    }
+}
+
 /// Returns a new, unique incarnation ID.
 fn incarnation() -> Incarnation {
     format!("memory-{:032x}", random::unique()).into()
@@ -250,12 +276,10 @@ impl Node for MemoryNode {
         if !is_lost && delay.is_zero() {
             return reply.send(Ok(answer));
         }
-        // A timer needs a runtime; without a runtime, no caller waits either.
-        if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(async move {
-                clock::sleep_until(if is_lost { deadline } else { arrives }).await;
-                reply.send(if is_lost { Err(timeout()) } else { Ok(answer) });
-            });
+        if is_lost {
+            send_at(deadline, reply, Err(timeout()));
+        } else {
+            send_at(arrives, reply, Ok(answer));
         }
     }
 

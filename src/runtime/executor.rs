@@ -141,10 +141,7 @@ impl Executor {
         work: impl Future<Output = ()> + Send + 'static,
     ) {
         let mut executor = self.clone();
-        if let (Host::Pool(thread), Ok(runtime)) = (&self.host, Handle::try_current())
-            && runtime.runtime_flavor() == RuntimeFlavor::CurrentThread
-            && shared.is_some()
-        {
+        if let (Host::Pool(thread), Some(runtime)) = (&self.host, self.caller_runtime()) {
             executor.host = Host::Borrowed(runtime, Arc::clone(thread));
         }
         match (&executor.host, shared) {
@@ -153,6 +150,14 @@ impl Executor {
             }
             _ => self.spawn(work),
         }
+    }
+
+    /// Returns the caller's runtime if it is single-threaded and the nodes are in memory. A test then does
+    /// not race another thread for its own calls. Renewals stay on ringlock's threads.
+    pub(crate) fn caller_runtime(&self) -> Option<Handle> {
+        let applies = self.is_embedded && matches!(self.host, Host::Pool(_));
+        let runtime = applies.then(Handle::try_current)?.ok();
+        runtime.filter(|it| it.runtime_flavor() == RuntimeFlavor::CurrentThread)
     }
 
     /// Spawns `work`, and calls `on_end` after it has finished, panicked or been dropped with its

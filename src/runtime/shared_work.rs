@@ -4,13 +4,12 @@
 //! race another thread. But a test may block that runtime, for example to join its threads. So whoever waits
 //! for the work polls it too.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, ThreadId};
 
 use futures_util::future::BoxFuture;
 use futures_util::task::AtomicWaker;
@@ -35,8 +34,8 @@ struct Pollers {
 
 #[derive(Default)]
 struct Helpers {
-    /// For each thread, its helpers in the order of their last polls.
-    by_thread: HashMap<ThreadId, BTreeMap<u64, Waker>>,
+    /// In the order of their last polls.
+    wakers: BTreeMap<u64, Waker>,
     polls: u64,
 }
 
@@ -49,14 +48,10 @@ impl Wake for Pollers {
 }
 
 impl Pollers {
-    /// Wakes the task, and one helper on each thread. Waking all would take quadratic time.
+    /// Wakes the task, and the helper that was polled last. Waking all would take quadratic time.
     fn notify(&self) {
         self.task.wake();
-        let helpers = self.helpers.lock();
-        let threads = helpers.by_thread.values();
-        let latest = threads.filter_map(|it| it.values().next_back().cloned());
-        let latest: Vec<_> = latest.collect();
-        drop(helpers);
+        let latest = self.helpers.lock().wakers.values().next_back().cloned();
         latest.into_iter().for_each(Waker::wake);
     }
 }
@@ -131,26 +126,21 @@ pub(crate) fn help<F: Future + Unpin>(work: Option<&SharedWork>, wait: F) -> Hel
 /// See [`help`].
 pub(crate) struct Helper<'a, F> {
     work: Option<&'a SharedWork>,
-    place: Option<(ThreadId, u64)>,
+    place: Option<u64>,
     wait: F,
 }
 
 impl<F> Helper<'_, F> {
-    /// Makes this the first helper of the current thread to be woken, or without a `waker` removes it.
+    /// Makes this the helper that is woken, or without a `waker` removes it.
     fn register(&mut self, work: &SharedWork, waker: Option<&Waker>) {
         let mut helpers = work.pollers.helpers.lock();
-        if let Some((thread, poll)) = self.place.take() {
-            let others = helpers.by_thread.entry(thread).or_default();
-            others.remove(&poll);
-            if others.is_empty() {
-                helpers.by_thread.remove(&thread);
-            }
+        if let Some(place) = self.place.take() {
+            helpers.wakers.remove(&place);
         }
         if let Some(waker) = waker {
             helpers.polls += 1;
-            let (thread, poll) = *self.place.insert((thread::current().id(), helpers.polls));
-            let others = helpers.by_thread.entry(thread).or_default();
-            others.insert(poll, waker.clone());
+            let place = *self.place.insert(helpers.polls);
+            helpers.wakers.insert(place, waker.clone());
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ringlock_proto::node::wait_queue::{PermitDemand, Position, WaiterId, WaiterProfile};
-use ringlock_proto::operation::passing::{Claim, Drain, WITHDRAWN};
+use ringlock_proto::operation::passing::{Claim, DEFAULT_WAIT, Drain, WITHDRAWN};
 use ringlock_proto::operation::waiting::{CallTimes, WaitPolicy};
 use ringlock_proto::time::Instant;
 use stateright::{Checker, Model, Property};
@@ -17,6 +17,8 @@ const LONG_HOLDER: usize = STREAMS;
 const PERMITS: usize = STREAMS + 1;
 
 const TICK: Duration = Duration::from_millis(100);
+/// Only long claims are withdrawn.
+const LONG_TICK: Duration = Duration::from_secs(4);
 const TICKS: u32 = 36;
 
 const NOT_BLOCKED: &str = "a small call waits for a few holds at most";
@@ -41,6 +43,7 @@ enum Stream {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     tick: u32,
+    tick_length: Duration,
     /// The id of the large call, which is always the head.
     head: WaiterId,
     /// When each stream's router first saw that id.
@@ -98,7 +101,7 @@ fn profile(weight: usize, claim: Option<Duration>) -> WaiterProfile {
 
 impl State {
     fn now(&self) -> Instant {
-        Instant::default() + self.tick * TICK
+        Instant::default() + self.tick * self.tick_length
     }
 
     fn free(&self) -> [bool; PERMITS] {
@@ -183,6 +186,7 @@ impl Model for Scenario {
     fn init_states(&self) -> Vec<State> {
         vec![State {
             tick: 0,
+            tick_length: if self.is_ignored { LONG_TICK } else { TICK },
             head: profile(PERMITS, Some(Duration::ZERO)).id(0, 0),
             noticed: [None; STREAMS],
             streams: std::array::from_fn(|stream| {
@@ -223,7 +227,7 @@ impl Model for Scenario {
                 let limit = if scenario.is_nested {
                     8 * scenario.max_hold
                 } else if scenario.is_ignored {
-                    4 * scenario.max_hold
+                    4 * scenario.max_hold + DEFAULT_WAIT.div_duration_f64(LONG_TICK).ceil() as u32
                 } else {
                     scenario.max_hold + 1
                 };

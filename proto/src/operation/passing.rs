@@ -8,8 +8,8 @@
 //! fails only if it is shorter than H. So the turnovers before the last one add up to less than 2/3 H, the
 //! last one takes H, and the drain after it another H. That is the promise of three holds.
 //!
-//! Some calls do not honor a claim. After two turnovers in spite of it, the large call withdraws it, so that
-//! nobody stands back in vain for more than four holds.
+//! Some calls do not honor a claim. If they keep passing for the default wait, the large call withdraws it.
+//! So nobody stands back in vain for more than that and four holds.
 
 use std::time::Duration;
 
@@ -28,9 +28,6 @@ const RECENT_HOLDS: u32 = 3;
 
 /// The claim of a large call for which nobody need stand back. Every real claim is longer.
 pub const WITHDRAWN: Duration = Duration::from_millis(1);
-
-/// How often a call is passed during a claim before it withdraws it. Once may be a single try.
-const MAX_PASSES: u8 = 2;
 
 /// One router's holds of one semaphore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -136,8 +133,8 @@ pub struct Claim {
     turnovers: Duration,
     /// When both nested calls and new jobs have been able to pass it.
     ends_at: Instant,
-    /// The turnovers that it should have prevented.
-    passes: u8,
+    /// When it was first passed in spite of a claim.
+    ignored_since: Option<Instant>,
 }
 
 impl Claim {
@@ -145,22 +142,30 @@ impl Claim {
     /// that time. So no long holder is in the way. Returns true if [`time`](Self::time) needs a new place.
     pub fn on_passed(&mut self, since: Instant, now: Instant, own: WaiterProfile) -> bool {
         let turnover = now.saturating_since(since);
-        let is_current = now < self.ends_at;
-        if self.time == WITHDRAWN && is_current {
-            return false;
-        } else if self.time != WITHDRAWN && turnover > self.time {
-            self.turnovers += turnover;
-        } else if is_current {
-            self.passes += 1;
-            if self.passes == MAX_PASSES {
-                self.time = WITHDRAWN;
+        if self.time == WITHDRAWN {
+            if now < self.ends_at {
+                return false;
             }
-            return self.time == WITHDRAWN;
+            *self = Self::default();
+        }
+        // Brief tries pass too, but the claim wins in the first gap between them.
+        if self
+            .ignored_since
+            .is_some_and(|it| now >= it + DEFAULT_WAIT)
+        {
+            (self.time, self.ends_at) = (WITHDRAWN, self.ends_at.max(now + MAX_RACE_TIME));
+            return true;
+        }
+        if turnover > self.time {
+            self.turnovers += turnover;
         } else {
+            self.ignored_since.get_or_insert(now);
+            if now < self.ends_at {
+                // Repeating the claim now would only keep back those who honor it.
+                return false;
+            }
             self.turnovers = turnover;
         }
-        // Those who ignored the last claim are probably still there.
-        self.passes = u8::from(self.time == WITHDRAWN);
         let needed = self.turnovers.mul_f64(MARGIN) + head_timeout(own);
         // The times that an id can express.
         self.time = Duration::from_millis((needed.as_millis() as u64 + 1).next_power_of_two() - 1);

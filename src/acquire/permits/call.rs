@@ -105,33 +105,6 @@ impl AcquirePermitCall {
         taken.map_err(|refused| refused.failed.error)
     }
 
-    /// Repeats attempts at the call's own pace, without a place in the lane or the queue.
-    pub(super) async fn poll(&self, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
-        let leases = &self.each.leases;
-        let (mut pacer, mut before) = (self.each.retry.pacer(), None);
-        loop {
-            let mut made = 0;
-            let taken = self.take_free(&mut made, &mut self.clone()).await;
-            *attempts += made;
-            let failed = match taken? {
-                Ok(guards) => return Ok(guards),
-                Err(refused) => refused.failed,
-            };
-            let earlier = before.filter(|_| failed.is_less_specific(&self.limits));
-            let error = earlier.unwrap_or(failed.error);
-            if !error.is_transient() || self.is_out_of_time() {
-                return Err(error);
-            }
-            let _waiting = leases.counters().waiting.enter();
-            let (life, deadline) = (leases.lifecycle(), self.limits.deadline);
-            let pause = pacer.wait(life, &failed.view_nodes, &[], &failed.conflict, deadline);
-            if !leases.suspended(pause).await? {
-                return Err(error);
-            }
-            before = Some(error);
-        }
-    }
-
     /// Makes an attempt through `taker`, and repeats it while that is likely to succeed.
     pub(super) async fn take_free<T: Taker>(
         &self,

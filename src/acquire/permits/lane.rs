@@ -14,10 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
 
 use crate::acquire::permits::call::AcquirePermitCall;
 use crate::acquire::permits::history::History;
+use crate::acquire::permits::polling::Pollers;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::closing::outstanding::Outstanding;
@@ -34,9 +36,19 @@ use crate::runtime::shrink::shrink_if_sparse;
 #[derive(Default)]
 pub(crate) struct Semaphores {
     /// Each lane here has a dispatcher.
-    lanes: Mutex<HashMap<Key, Arc<Lane>>>,
+    lanes: Mutex<HashMap<LaneId, Arc<Lane>>>,
     pub(super) history: Arc<History>,
+    pub(super) pollers: Pollers,
     pub(super) local_queues: Arc<MemoryQueues>,
+}
+
+/// A semaphore, and the runtime of its callers if their dispatcher runs there. Each such runtime has its own
+/// lane, so that none depends on another one.
+type LaneId = (Key, Option<runtime::Id>);
+
+fn lane_id(call: &AcquirePermitCall) -> LaneId {
+    let runtime = call.each.leases.executor.caller_runtime();
+    (call.semaphore.clone(), runtime.map(|it| it.id()))
 }
 
 /// When a call started, and a serial number.
@@ -45,6 +57,7 @@ type CallerId = (Instant, u64);
 pub(super) struct Lane {
     /// A call for one permit of the lane's semaphore.
     pub(super) unit: AcquirePermitCall,
+    id: LaneId,
     /// The dispatcher, if callers help to run it.
     pub(super) dispatcher: Option<Arc<SharedWork>>,
     state: Mutex<State>,
@@ -86,7 +99,7 @@ struct Waiting {
 impl Semaphores {
     pub(super) fn has_waiters(&self, call: &AcquirePermitCall) -> bool {
         let lanes = self.lanes.lock();
-        let lane = lanes.get(&call.semaphore);
+        let lane = lanes.get(&lane_id(call));
         lane.is_some_and(|it| !it.state.lock().waiting.is_empty())
     }
 
@@ -100,13 +113,14 @@ impl Semaphores {
         spawn: fn(OpenLane),
     ) -> Caller<'a> {
         let (mut lanes, mut is_new) = (self.lanes.lock(), false);
-        let lane = lanes.entry(call.semaphore.clone()).or_insert_with(|| {
+        let lane = lanes.entry(lane_id(call)).or_insert_with_key(|id| {
             is_new = true;
             Arc::new(Lane {
                 unit: AcquirePermitCall {
                     weight: 1,
                     ..call.clone()
                 },
+                id: id.clone(),
                 dispatcher: call.each.leases.executor.shared_work(),
                 state: Mutex::default(),
                 changed: Notify::new(),
@@ -127,9 +141,9 @@ impl Semaphores {
     fn close_if(&self, lane: &Arc<Lane>, is_due: fn(&State) -> bool) -> bool {
         let mut lanes = self.lanes.lock();
         let is_due = is_due(&lane.state.lock());
-        let listed = lanes.get(&lane.unit.semaphore);
+        let listed = lanes.get(&lane.id);
         if is_due && listed.is_some_and(|it| Arc::ptr_eq(it, lane)) {
-            lanes.remove(&lane.unit.semaphore);
+            lanes.remove(&lane.id);
             shrink_if_sparse(&mut lanes);
         }
         is_due

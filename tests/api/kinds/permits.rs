@@ -60,6 +60,21 @@ async fn a_polling_call_waits_only_for_a_free_permit() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn polling_callers_take_turns() {
+    let router = router(&Cluster::start(Arm::Memory, 1), 1).await;
+    let permits = router.permits(KEY);
+    let all = permits.acquire().weight(PERMITS).await.unwrap();
+    let call = |_| permits.acquire().retry_delay(ms(100)).with(async |_| ());
+    let calls: JoinSet<_> = (0..100).map(call).collect();
+    tokio::time::sleep(ms(900)).await;
+    assert!(router.stats().attempts < 150, "{:?}", router.stats());
+    drop(all);
+    let results = timeout(ms(150), calls.join_all()).await.unwrap();
+    assert!(results.iter().all(Result::is_ok));
+}
+
 #[tokio::test]
 async fn permit_holders_are_limited() {
     for (arm, replicas) in ARMS.into_iter().flat_map(|arm| [(arm, 1), (arm, 3)]) {

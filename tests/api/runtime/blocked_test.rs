@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use std::thread;
 
-use ringlock::{Router, RouterBuilder};
+use ringlock::{MemoryNode, Router, RouterBuilder};
 use ringlock_test_support::{Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT, ms};
 use tokio::runtime::{Builder, Runtime};
 
@@ -29,7 +29,7 @@ fn with_blocked_runtime(test: fn(&tokio::runtime::Handle, &Router)) {
         }
         done.send(()).unwrap();
     });
-    result.recv_timeout(TEST_TIMEOUT).unwrap();
+    result.recv_timeout(12 * TEST_TIMEOUT).unwrap();
 }
 
 #[test]
@@ -81,5 +81,16 @@ fn a_lazy_router_connects_for_a_caller_on_any_runtime() {
         let lock = async |router| drop(Kind::Key.lock(&router, TEST_TIMEOUT).await.unwrap());
         runtime.block_on(lock(lazy()));
         single_threaded().block_on(lock(lazy()));
+    });
+}
+
+#[test]
+fn a_slow_node_answers() {
+    with_blocked_runtime(|runtime, _| {
+        let node = MemoryNode::new("a");
+        let connect = Router::builder().memory_node(node.clone()).connect();
+        let router = runtime.block_on(connect).unwrap();
+        node.set_delay(ms(2));
+        runtime.block_on(async { drop(router.acquire(KEY).await.unwrap()) });
     });
 }

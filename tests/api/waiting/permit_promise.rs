@@ -7,6 +7,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, RngSeed};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use ringlock::{Error, Permits};
 use ringlock_test_support::{Arm, Cluster, KEY, amount, ms, seed};
 use tokio::task::JoinSet;
@@ -120,7 +122,7 @@ async fn patient_calls_stand_back_only_briefly_for_a_claim_that_others_ignore() 
     let large = connect(&cluster, 10).await.acquire().weight(10).wait(long);
     others.spawn(async move { drop(large.await) });
 
-    let start = Instant::now();
+    let (start, mut longest) = (Instant::now(), Duration::ZERO);
     while start.elapsed() < long / 2 {
         for (call, limit) in [
             (requests.acquire().retry_delay(ms(100)), REACTION),
@@ -130,10 +132,38 @@ async fn patient_calls_stand_back_only_briefly_for_a_claim_that_others_ignore() 
             let work = async |_: &_| (called.elapsed(), sleep(ms(50)).await).0;
             let waited = call.wait(long).with(work).await.unwrap();
             assert!(waited <= limit, "{waited:?}");
+            longest = longest.max(waited);
         }
         sleep(ms(300)).await;
     }
-    assert!(others.try_join_next().is_none(), "the claims were honored");
+    assert!(longest > hold, "there was no claim");
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn brief_tries_do_not_starve_a_large_call() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let (permits, mut others) = (connect(&cluster, 6).await, JoinSet::new());
+    let mut random = StdRng::seed_from_u64(seed());
+    for is_try in [[false; 7].as_slice(), &[true; 2]].concat() {
+        let (permits, mut random) = (permits.clone(), StdRng::from_rng(&mut random));
+        others.spawn(async move {
+            loop {
+                let call = if is_try {
+                    permits.try_acquire()
+                } else {
+                    permits.acquire()
+                };
+                let hold = ms(random.random_range(100..500));
+                drop(call.with(async |_| sleep(hold).await).await);
+                sleep(ms(150) * u32::from(is_try)).await;
+            }
+        });
+    }
+    for _ in 0..50 {
+        sleep(ms(random.random_range(500..1_500))).await;
+        drop(permits.acquire().weight(6).await.unwrap());
+    }
 }
 
 fn config(cases: usize) -> Config {

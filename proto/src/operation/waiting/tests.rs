@@ -172,14 +172,16 @@ fn a_claim_is_repeated_only_after_waiting_calls_could_pass() {
 #[test]
 fn an_ignored_claim_is_withdrawn_until_it_would_have_ended() {
     let (mut claim, own) = (Claim::default(), profile(4, None));
-    assert!(claim.on_passed(T0 - ms(400), T0, own));
+    assert!(claim.on_passed(T0 - ms(24_000), T0, own));
     let mut pass = |at| {
         let is_new = claim.on_passed(T0 + ms(at - 400), T0 + ms(at), own);
         is_new.then_some(claim.time)
     };
-    let claims = [400, 800, 1_200, 2_145, 2_545, 2_945].map(&mut pass);
-    let (withdrawn, next) = (Some(WITHDRAWN), Some(ms(1_023)));
-    assert_eq!(claims, [None, withdrawn, None, None, next, withdrawn]);
+    let claims = [24_000, 24_400, 38_999, 39_000, 131_000, 132_000].map(&mut pass);
+    assert_eq!(
+        claims,
+        [None, None, None, Some(WITHDRAWN), None, Some(ms(1_023))]
+    );
     let small_call = SmallCall {
         hold: 20_000,
         claim: WITHDRAWN.as_millis() as u64,
