@@ -1,9 +1,9 @@
-//! Checks that ordinary events pause keys for no longer than the guide says.
+//! Checks that ordinary events pause keys for no longer than the guide says, and end no other leases.
 
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use ringlock::Router;
+use ringlock::{Guard, Router};
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::{RedisServer, ms};
 use tokio::time::sleep;
@@ -77,6 +77,8 @@ async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) ->
             .unwrap()
     };
     let leases = join_all((0..LEASES).map(hold)).await;
+    let is_exposed = |lease: &&Guard| may_be_lost(&routers[0], lease, event, &urls[0]);
+    let safe: Vec<_> = leases.iter().filter(|it| !is_exposed(it)).collect();
 
     let cause = tokio::task::spawn_blocking(move || {
         std::thread::sleep(ms(2_000));
@@ -109,7 +111,16 @@ async fn measure(nodes: usize, replicas: usize, event: Event, settings: &str) ->
     let row = format!(
         "{longest:.1?} (of {bound:.1?}), {affected} of {PROBED_KEYS} keys, {lost} of {LEASES} leases ({reason:?})"
     );
-    (row, *longest <= bound)
+    let are_kept = safe.iter().all(|it| it.loss().is_none());
+    (row, *longest <= bound && are_kept)
+}
+
+/// Returns true if the guide allows `event`, which strikes the server at `url` first, to end `lease`.
+fn may_be_lost(router: &Router, lease: &Guard, event: Event, url: &str) -> bool {
+    let (view, route) = (router.view(), router.route(lease.key()).unwrap());
+    let struck = view.topology().nodes.iter().find(|it| it.address == url);
+    let is_owner = *struck.unwrap().name == *route.owner;
+    matches!(event, Event::Crash(2..)) || view.topology().replicas == 1 && is_owner
 }
 
 /// Returns how long the guide allows `event` to pause a key. It `lasted` until its last server answered.
@@ -144,9 +155,9 @@ fn ordinary_events() {
         std::thread::scope(|scope| {
             for &(nodes, replicas, event) in &cases {
                 scope.spawn(move || {
-                    let (result, is_in_time) = measure(nodes, replicas, event, settings);
+                    let (result, is_as_promised) = measure(nodes, replicas, event, settings);
                     println!("{replicas} of {nodes} nodes, {event:?}, {name}: {result}");
-                    assert!(is_in_time, "{result}");
+                    assert!(is_as_promised, "{result}");
                 });
             }
         });

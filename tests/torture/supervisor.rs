@@ -29,6 +29,13 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often an incomplete change is resumed.
 const RESUMES: usize = 3;
 
+/// How long the workers go on after the cluster has healed. Availability is not judged around a change of the
+/// view, and some presets make one after the other.
+const HEALTHY_TIME: Duration = Duration::from_secs(10);
+
+/// The calls that even the shortest run must judge.
+const MIN_EXAMINED: u64 = 100;
+
 pub(crate) fn run(settings: &Settings) {
     let sockets = quick_directory();
     let (directory, kept) = directory(settings);
@@ -60,6 +67,11 @@ pub(crate) fn run(settings: &Settings) {
     let is_rolling = settings.preset == Preset::Rolling;
     if is_rolling && examined(Claim::Resumption) == 0 {
         problems.push("no round was followed by a quiet time".into());
+    }
+    for claim in [Claim::Availability, Claim::Deadlines] {
+        if !layout.is_deployment && examined(claim) < MIN_EXAMINED {
+            problems.push(format!("{claim:?} examined too few calls"));
+        }
     }
     if layout.is_deployment {
         problems.extend(deployment::coverage_gaps(settings, &records));
@@ -154,6 +166,9 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
         problems.push(format!("members that do not heal: {impaired:?}"));
     }
     println!("healed after {:?}", began.elapsed());
+    if !settings.preset.is_deployment() {
+        std::thread::sleep(HEALTHY_TIME);
+    }
     failed.extend(processes.stop_workers(Role::Worker));
     if !failed.is_empty() {
         problems.push(format!("processes that did not end well: {failed:?}"));

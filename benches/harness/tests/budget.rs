@@ -27,6 +27,8 @@ use ringlock_bench::cost;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tokio::sync::Semaphore;
 
+use crate::spawned_tasks::Pattern;
+
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
@@ -158,10 +160,17 @@ fn budgets_are_kept() {
         }
     }
     for pattern in spawned_tasks::PATTERNS {
-        let tasks = spawned_tasks::per_lock(pattern);
-        let line = format!("{pattern:?}: {tasks:.2} tasks for each lock (of {SPAWNED_TASKS})");
+        let most = match pattern {
+            // One for the grant, and one for the release.
+            Pattern::SeparateTasks | Pattern::SelectsOnLost => 2.2,
+            Pattern::Stream | Pattern::Contended => 3.5,
+        };
+        let (tasks, wake_ups) = spawned_tasks::per_lock(pattern);
+        let line = format!(
+            "{pattern:?}: {tasks:.2} tasks (of {SPAWNED_TASKS}) and {wake_ups:.2} wake-ups (of {most}) for each lock"
+        );
         println!("{line}");
-        if tasks > SPAWNED_TASKS {
+        if tasks > SPAWNED_TASKS || wake_ups > most {
             over.push(line);
         }
     }

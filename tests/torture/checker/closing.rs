@@ -11,9 +11,6 @@ use crate::history::{Action, CallId, SECOND, Time};
 /// A run longer than this must have exercised every claim.
 const LONG: Time = 60 * SECOND;
 
-/// A run of this length must include a call made while most nodes are healthy.
-const ENOUGH_TO_BE_WELL: Time = 180 * SECOND;
-
 /// The fenced resource: for each key, the highest accepted fence and its call.
 #[derive(Default)]
 struct Resource<'a>(BTreeMap<&'a str, (u64, CallId)>);
@@ -125,14 +122,13 @@ fn worth(timeline: &Timeline<'_>, verdicts: &mut Verdicts, counts: &Counts) {
             verdicts.broken(claim, timeline.horizon, &[], text);
         }
     }
-    // Most runs never have a silent majority, and a short run may never have a healthy one.
-    let is_short = timeline.horizon - start < ENOUGH_TO_BE_WELL;
+    // Most runs never have a silent majority.
     let needed = Claim::ALL
         .into_iter()
         .filter(|it| !timeline.rules.is_deployment || it.applies_to_deployments())
         // Most presets have some fault at any time.
         .filter(|&it| it != Claim::Resumption)
-        .filter(|&it| it != Claim::Minority && !(is_short && it == Claim::Availability));
+        .filter(|&it| it != Claim::Minority);
     for bitten in needed {
         if verdicts.tally(bitten).examined == 0 {
             let text = format!("{bitten:?} had nothing to examine");

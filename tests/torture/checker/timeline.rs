@@ -30,7 +30,7 @@ pub(super) struct Timeline<'a> {
     /// Which set a view gives a key.
     pub(super) placed: HashMap<(u32, u32), u32>,
     pub(super) workers: BTreeMap<u32, Worker>,
-    /// The periods in which any process stalled or was paused. The servers may have stalled too.
+    /// The periods in which a process stalled without being paused. The servers may have stalled too.
     pub(super) stalls: Spans,
     pub(super) injected_faults: Vec<InjectedFault<'a>>,
     /// For each node, the periods in which requests to it may be delayed in transit.
@@ -377,16 +377,15 @@ impl<'a> Timeline<'a> {
                 _ => {}
             }
         }
-        self.stalls = reading.stalls.iter().map(|&(_, span)| span).collect();
         for (by, away) in reading.away {
             self.workers.entry(by).or_default().away = away.into_iter().collect();
         }
-        let machine_stalls = self.machine_stalls(&reading.stalls);
+        self.stalls = self.machine_stalls(&reading.stalls);
         for (by, worker) in &mut self.workers {
             let cpu_waits = reading.cpu_waits.remove(by).unwrap_or_default();
             worker.without_cpu = worker.away.iter().chain(cpu_waits).collect();
             let without_cpu = worker.without_cpu.iter();
-            worker.delayed = without_cpu.chain(machine_stalls.iter()).collect();
+            worker.delayed = without_cpu.chain(self.stalls.iter()).collect();
         }
         for call in &mut self.calls {
             call.killed_at = self

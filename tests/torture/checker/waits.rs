@@ -19,6 +19,9 @@ const ATTEMPT: Time = SECOND;
 /// The time that `Acquire::wait` promises the first attempt, even if the wait is shorter.
 const FIRST_ATTEMPT: Time = 50 * MS;
 
+/// Stalls of the machine excuse every worker, so a run with a larger share of them proves too little.
+const MAX_STALLED_SHARE: f64 = 0.2;
+
 /// The reported durations.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
@@ -69,9 +72,10 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
         }
     }
     let late = Figures::from_times(late);
+    let excused = check_stalls(timeline, verdicts);
     verdicts.worst(
         Claim::Deadlines,
-        format!("returned after the deadline by {late}"),
+        format!("returned after the deadline by {late}; {excused}"),
     );
     let (released, lapsed) = hand_offs(timeline);
     Waits {
@@ -79,6 +83,22 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> Waits {
         released,
         lapsed,
     }
+}
+
+/// Bounds the share of the run that stalls of the machine excuse, and describes it.
+fn check_stalls(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> String {
+    let start = timeline.order.first().map_or(0, |record| record.at);
+    let stalled = timeline.stalls.within(start, timeline.horizon);
+    // One stall says little about a history of a few seconds.
+    let share = stalled as f64 / (timeline.horizon - start).max(30 * SECOND) as f64;
+    let text = format!(
+        "stalls of the machine excuse {:.1} % of the run",
+        100.0 * share
+    );
+    if share > MAX_STALLED_SHARE {
+        verdicts.broken(Claim::Coverage, timeline.horizon, &[], text.clone());
+    }
+    text
 }
 
 /// Returns how long the documentation allows the call to run after its wait.

@@ -1,5 +1,9 @@
-//! How many tasks a lock spawns in the guide's patterns, with the default settings and two workers.
-//! Each such task can wake another worker, which costs more than the rest of the lock.
+//! How many tasks a lock spawns in the guide's patterns, and how often it wakes its caller, with the
+//! default settings and two workers. Each can wake another worker, which costs more than the rest of the lock.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::{StreamExt, stream};
 use ringlock::{Guard, Init, Router};
@@ -9,6 +13,8 @@ use tokio::task::JoinSet;
 const LOCKS: usize = 25_600;
 const IN_FLIGHT: usize = 256;
 const CONTENDED_KEYS: usize = 64;
+
+static WAKE_UPS: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Pattern {
@@ -40,7 +46,13 @@ async fn lock(router: Router, pattern: Pattern, number: usize) {
             }
         }
     };
-    router.with(key as u64, work).await.unwrap();
+    let (mut call, mut polls) = (pin!(router.with(key as u64, work)), 0);
+    let counted = poll_fn(|context| {
+        polls += 1;
+        call.as_mut().poll(context)
+    });
+    counted.await.unwrap();
+    WAKE_UPS.fetch_add(polls - 1, Ordering::Relaxed);
 }
 
 /// tokio numbers the tasks of a process consecutively.
@@ -48,8 +60,9 @@ fn tasks_so_far() -> f64 {
     tokio::spawn(async {}).id().to_string().parse().unwrap()
 }
 
+/// Returns the spawned tasks and the wake-ups.
 #[tokio::main(worker_threads = 2)]
-pub(crate) async fn per_lock(pattern: Pattern) -> f64 {
+pub(crate) async fn per_lock(pattern: Pattern) -> (f64, f64) {
     let server = RedisServer::start();
     let builder = Router::builder().node("a", server.url()).init(Init::Now);
     let router = builder.connect().await.unwrap();
@@ -67,5 +80,6 @@ pub(crate) async fn per_lock(pattern: Pattern) -> f64 {
     assert_eq!(router.stats().granted, LOCKS as u64);
     let spawned = tasks_so_far() - before;
     assert!(spawned > 1.0, "the tasks are not counted");
-    spawned / LOCKS as f64
+    let wake_ups = WAKE_UPS.swap(0, Ordering::Relaxed) as f64;
+    (spawned / LOCKS as f64, wake_ups / LOCKS as f64)
 }

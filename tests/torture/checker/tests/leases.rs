@@ -321,6 +321,10 @@ fn a_call_that_comes_back_late_is_detected() {
     );
     let elsewhere = with(&records(500, 1650), &[stalled(1500, 1560, 2)]);
     assert_eq!(broken(&elsewhere), [], "the machine stalled");
+    for (to, expected) in [(7500, &[][..]), (7600, &[Claim::Coverage])] {
+        let stall = [stalled(1500, to, 2)];
+        assert_eq!(broken(&with(&records(500, 1650), &stall)), expected);
+    }
     let other_paused = injected_fault(1500, 1560, 7, Fault::Paused { worker: 2 });
     assert_eq!(broken(&with(&elsewhere, &other_paused)), [Claim::Deadlines]);
     for (to, worker, expected) in [

@@ -22,6 +22,10 @@ fn a_call_that_could_be_granted_is_not_refused() {
     assert_eq!(broken(&refusal), [Claim::Availability]);
     assert_eq!(broken(&call(500, Refusal::TooSlow)), [Claim::Availability]);
     assert_eq!(broken(&call(200, Refusal::NoQuorum)), [], "it did not wait");
+    let elsewhere = with(&refusal, &[stalled(10_300, 10_400, 2)]);
+    assert_eq!(broken(&elsewhere), [], "the machine stalled");
+    let pause = injected_fault(10_300, 10_400, 7, Fault::Paused { worker: 2 });
+    assert_eq!(broken(&with(&elsewhere, &pause)), [Claim::Availability]);
     let kill = |id, node: &str, from, to| {
         let (node, back) = (node.to_owned(), RestoredData::Whole);
         injected_fault(from, to, id, Fault::Killed { node, back })
