@@ -45,7 +45,7 @@ pub(crate) struct Scene {
 pub(crate) type SceneFuture<'r> = Pin<Box<dyn Future<Output = Result<(), Fault>> + 'r>>;
 
 /// All scenes, in execution order.
-const SCENES: [Scene; 26] = [
+const SCENES: [Scene; 27] = [
     Scene {
         name: "overview",
         help: "Your workload in sharded and quorum mode, beside rslock",
@@ -99,6 +99,12 @@ const SCENES: [Scene; 26] = [
         help: "Server CPU time and bytes per lock with 200 routers",
         is_default: true,
         play: |run| Box::pin(fleet::fleet(run)),
+    },
+    Scene {
+        name: "server-cost",
+        help: "Server CPU time and bytes per lock with one router",
+        is_default: true,
+        play: |run| Box::pin(fleet::server_cost(run)),
     },
     Scene {
         name: "round-trips",

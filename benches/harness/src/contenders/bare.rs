@@ -23,7 +23,8 @@ pub(crate) struct Bare {
     connections: Arc<[MultiplexedConnection]>,
     owners: Option<Owners>,
     keys: Arc<KeySpace>,
-    release: Arc<str>,
+    /// The digest of the script, or `None` for a plain `DEL`.
+    release: Option<Arc<str>>,
     ttl_ms: u64,
 }
 
@@ -56,9 +57,17 @@ impl Bare {
             connections: connections.into(),
             owners,
             keys,
-            release: release.into(),
+            release: Some(release.into()),
             ttl_ms: deployment.ttl().as_millis().try_into()?,
         })
+    }
+
+    /// Releases with `DEL`, which could delete another holder's lock. No lock can be cheaper per call.
+    pub(crate) fn without_check(self) -> Self {
+        Self {
+            release: None,
+            ..self
+        }
     }
 
     fn connection(&self, key: usize) -> MultiplexedConnection {
@@ -87,13 +96,12 @@ impl Locker for Bare {
     }
 
     async fn release(&self, lease: Lease) -> Result<ReleaseOutcome, Fault> {
-        let deleted: u64 = redis::cmd("EVALSHA")
-            .arg(&*self.release)
-            .arg(1)
-            .arg(self.keys.get(lease.key))
-            .arg(&lease.token)
-            .query_async(&mut self.connection(lease.key))
-            .await?;
+        let (key, mut command) = (self.keys.get(lease.key), redis::Cmd::new());
+        match &self.release {
+            Some(script) => command.arg(("EVALSHA", &**script, 1, key, &lease.token)),
+            None => command.arg(("DEL", key)),
+        };
+        let deleted: u64 = command.query_async(&mut self.connection(lease.key)).await?;
         Ok(match deleted {
             1 => ReleaseOutcome::InTime,
             _ => ReleaseOutcome::Late,

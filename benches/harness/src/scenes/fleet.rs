@@ -1,4 +1,4 @@
-//! The server's cost per lock when many clients each have too few locks in flight to batch them.
+//! The server's cost per lock, for one busy client, and for many with too few locks in flight to batch them.
 //!
 //! Each contender has its own server. On a shared server, the background traffic of idle routers
 //! would be charged to the other contenders.
@@ -22,31 +22,55 @@ use crate::run::Run;
 use crate::servers::Server;
 use crate::statistics::{median, ratios};
 
-const FLEET: &str = "fleet";
-
 const ROUTERS: usize = 200;
 const ROUND_TRIP_DELAY: Duration = Duration::from_millis(1);
 const KEYS: usize = 100_000;
 
-/// Three sockets per client, two of them in the proxy, for three contenders, with a margin.
+/// Three sockets per client, two of them in the proxy, for four contenders, with a margin.
 const MIN_OPEN_FILES: u64 = 4096;
 
 /// ringlock's default namespace. All contenders use it as their key prefix, so that their keys
 /// have the same length.
 const NAMESPACE: &str = "ringlock";
 
-/// The name of each load, its tasks per router, and its pace. The last load gives all contenders
-/// the same low rate, at which ringlock's periodic identity check is due for every lock.
-const LOADS: [(&str, usize, Pace); 3] = [
-    ("1 lock in flight each", 1, Pace::Closed),
-    ("2 locks in flight each", 2, Pace::Closed),
-    ("10 locks/s each", 1, Pace::Open(10.0 * ROUTERS as f64)),
-];
+/// The clients of a scene.
+struct Shape {
+    scene: &'static str,
+    routers: usize,
+    /// The name of each load, its tasks per router, and its pace.
+    loads: &'static [(&'static str, usize, Pace)],
+}
+
+/// The last load gives all contenders the same low rate, at which ringlock's periodic identity check is due
+/// for every lock.
+const FLEET: Shape = Shape {
+    scene: "fleet",
+    routers: ROUTERS,
+    loads: &[
+        ("200 routers, 1 lock in flight each", 1, Pace::Closed),
+        ("200 routers, 2 locks in flight each", 2, Pace::Closed),
+        (
+            "200 routers, 10 locks/s each",
+            1,
+            Pace::Open(10.0 * ROUTERS as f64),
+        ),
+    ],
+};
+
+const ONE_CLIENT: Shape = Shape {
+    scene: "server-cost",
+    routers: 1,
+    loads: &[
+        ("one router, 256 locks in flight", 256, Pace::Closed),
+        ("one router, 1 lock in flight", 1, Pace::Closed),
+    ],
+};
 
 #[derive(Clone, Copy)]
 enum Client {
     Ringlock,
     Bare,
+    SetAndDel,
     Peer(&'static Peer),
 }
 
@@ -55,20 +79,21 @@ impl Client {
         match self {
             Self::Ringlock => "ringlock",
             Self::Bare => "bare commands",
+            Self::SetAndDel => "SET and DEL",
             Self::Peer(peer) => peer.name,
         }
     }
 
-    /// Connects [`ROUTERS`] independent clients to `url`.
-    async fn connect(self, url: String) -> Result<Arc<dyn Contender>, Fault> {
+    /// Connects this many independent clients to `url`.
+    async fn connect(self, url: String, routers: usize) -> Result<Arc<dyn Contender>, Fault> {
         let prefix = match self {
             // A router adds its key prefix itself.
             Self::Ringlock => String::new(),
-            Self::Bare | Self::Peer(_) => format!("{NAMESPACE}:"),
+            Self::Bare | Self::SetAndDel | Self::Peer(_) => format!("{NAMESPACE}:"),
         };
         let site = Site::fleet(
             Deployment::from_urls([url]),
-            ROUTERS,
+            routers,
             Arc::new(KeySpace::new(&prefix, KEYS, 0.0)),
         );
         match self {
@@ -84,63 +109,82 @@ impl Client {
                 })
                 .await
             }
+            Self::SetAndDel => {
+                site.contender(async |deployment, keys| {
+                    Ok(Bare::connect(&deployment, None, keys)
+                        .await?
+                        .without_check())
+                })
+                .await
+            }
             Self::Peer(peer) => (peer.make)(site).await,
         }
     }
 }
 
 pub(crate) async fn fleet(run: &mut Run<'_>) -> Result<(), Fault> {
+    measure(run, &FLEET).await
+}
+
+pub(crate) async fn server_cost(run: &mut Run<'_>) -> Result<(), Fault> {
+    measure(run, &ONE_CLIENT).await
+}
+
+async fn measure(run: &mut Run<'_>, shape: &Shape) -> Result<(), Fault> {
+    let (scene, routers) = (shape.scene, shape.routers);
     if !run.stage.owns_servers() {
-        run.note("fleet: skipped, because it runs only on servers that the benchmark starts");
+        run.note(format!(
+            "{scene}: skipped, because it runs only on servers that the benchmark starts"
+        ));
         return Ok(());
     }
     if let Err(error) = raise_open_file_limit(MIN_OPEN_FILES) {
         run.note(format!(
-            "fleet: skipped, because it needs {MIN_OPEN_FILES} open files: {error}"
+            "{scene}: skipped, because it needs {MIN_OPEN_FILES} open files: {error}"
         ));
         return Ok(());
     }
     // ringlock sends no renewal for locks as short as these.
     let is_comparable = |peer: &&Peer| peer.kind == Kind::Library && !peer.renews;
-    let mut clients = vec![Client::Ringlock, Client::Bare];
+    let mut clients = vec![Client::Ringlock, Client::Bare, Client::SetAndDel];
     clients.extend(run.peers.iter().filter(is_comparable).map(Client::Peer));
     let servers = Server::start_all(clients.len())?;
     let (mut proxies, mut contenders) = (Vec::new(), Vec::new());
     for (client, server) in clients.into_iter().zip(&servers) {
         run.progress
-            .set_message(format!("fleet: connecting {}", client.name()));
+            .set_message(format!("{scene}: connecting {}", client.name()));
         let proxy = Proxy::tcp(
             &server.address(),
             proxy::Mode::SlowReplies(ROUND_TRIP_DELAY),
         )?;
-        let contender = client.connect(proxy.url()).await?;
+        let contender = client.connect(proxy.url(), routers).await?;
         // Untimed: some clients connect or load their scripts on first use.
-        contender.turn(&run.load(ROUTERS)).await?;
+        contender.turn(&run.load(routers)).await?;
         let probes = [Arc::new(Probe::connect(&server.url())?)];
         contenders.push((client.name(), contender, probes));
         proxies.push(proxy);
     }
     let mut entries = Vec::new();
-    for (_, tasks_per_router, pace) in LOADS {
+    for &(_, tasks_per_router, pace) in shape.loads {
         let load = Load {
             pace,
-            ..run.load(ROUTERS * tasks_per_router)
+            ..run.load(routers * tasks_per_router)
         };
         for (name, contender, probes) in &contenders {
-            let about = MeasurementId::new(FLEET, *name, 1, 1);
+            let about = MeasurementId::new(scene, *name, 1, 1);
             entries.push(Entry::new(about, load, Arc::clone(contender), probes)?);
         }
     }
     run.compete(run.plan, &mut entries).await?;
-    for ((load, ..), entries) in LOADS.iter().zip(entries.chunks(contenders.len())) {
+    for ((load, ..), entries) in shape.loads.iter().zip(entries.chunks(contenders.len())) {
         for other in &entries[1..] {
             compare(run, load, &entries[0], other);
         }
     }
-    run.note(
-        "fleet: a proxy adds 1 ms to each round trip. Latency beyond that is mostly time spent \
+    run.note(format!(
+        "{scene}: a proxy adds 1 ms to each round trip. Latency beyond that is mostly time spent \
          waiting for this machine's CPUs. Client CPU time includes the proxy.",
-    );
+    ));
     Ok(())
 }
 
@@ -163,7 +207,7 @@ fn compare(run: &mut Run<'_>, load: &str, own: &Entry, other: &Entry) {
         let (own, other) = (own.series(figure), other.series(figure));
         run.compare(
             Comparison::lower_is_better(
-                format!("{ROUTERS} routers, {load}: {what} per lock, against {name}"),
+                format!("{load}: {what} per lock, against {name}"),
                 ratios(&own, &other),
                 format!("{:.1} against {:.1} {unit}", median(&own), median(&other)),
             )
