@@ -61,6 +61,7 @@ impl Password {
     /// `provide` is called for every connection attempt; concurrent attempts share a call. It runs on a
     /// separate thread, with the runtime and the signal mask of the code that created the router. A slow
     /// call delays the connection, so prefer a value that other code has already fetched.
+    /// **Give it a timeout**: once eight calls hang, it is not called again, and the last password is used.
     /// Its errors appear in messages, and must not contain secrets.
     pub fn from_fn(provide: impl Fn() -> Result<String, Problem> + Send + Sync + 'static) -> Self {
         Self(Source::Code(Arc::new(provide)))

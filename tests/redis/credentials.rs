@@ -163,6 +163,20 @@ async fn a_password_comes_from_code() {
 }
 
 #[tokio::test]
+async fn a_provider_that_hangs_is_blamed_for_an_outdated_password() {
+    let (vault, gate) = (Vault::start(), Arc::new(Mutex::new(())));
+    let shared = Arc::clone(&gate);
+    let password = Password::from_fn(move || Ok((shared.lock(), "first".into()).1));
+    let builder = Router::builder().init(Init::Now);
+    let router = builder.node_config(vault.node(password)).connect().await;
+    let guard = lasting(&router.unwrap(), KEY).await;
+    std::mem::forget(gate.lock());
+    vault.change("second");
+    let reported = is_denied(&guard).await;
+    assert!(reported.contains("provider does not return"), "{reported}");
+}
+
+#[tokio::test]
 async fn files_that_cannot_be_read_are_reported() {
     let vault = Vault::start();
     let refused = async || match vault.builder().connect().await.unwrap_err() {

@@ -147,10 +147,11 @@ impl<'a> Exchange<'a> {
         attempt.set_step("the configuration file is still being read");
         for current in self.address.credentials().await.map_err(denied)? {
             let user = current.username.as_deref();
-            attempt.set_step(match &current.password {
+            let silence = match &current.password {
                 Some(password) if password.is_callback() => "the password provider does not return",
                 _ => "the password_file is still being read",
-            });
+            };
+            attempt.set_step(silence);
             let logins = match (&current.password, user) {
                 (Some(password), _) => Some(self.address.logins(password, user).await),
                 // A user without a password is still that user, and never the default user.
@@ -165,8 +166,14 @@ impl<'a> Exchange<'a> {
                 refusal.get_or_insert(denied(problem));
                 Vec::new()
             });
+            let is_old = (current.password.as_ref()).is_some_and(|it| self.address.is_silent(it));
             for login in &logins {
                 match self.greet(Some((login, &current.source))).await? {
+                    Some(_) if is_old => {
+                        let problem =
+                            format!("{silence}, and the server rejects the last password");
+                        refusal.get_or_insert(denied(problem));
+                    }
                     Some(error) => refusal = refusal.or(Some(error)),
                     None => return Ok(()),
                 }

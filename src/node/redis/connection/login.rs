@@ -94,6 +94,11 @@ impl Address {
         Ok(password.logins(&text.map_err(|error| error.to_string())?, user))
     }
 
+    /// Returns true if [`Self::logins`] can only repeat an earlier value of `password`.
+    pub(super) fn is_silent(&self, password: &Password) -> bool {
+        password.fixed().is_none() && self.source_of(password).is_silent()
+    }
+
     fn source_of(&self, password: &Password) -> Reread<String> {
         let mut sources = self.sources.passwords.lock();
         if let Some((_, source)) = sources.iter().find(|(known, _)| known == password) {

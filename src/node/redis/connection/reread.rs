@@ -87,6 +87,14 @@ impl<T: Clone + Send + Sync + 'static> Reread<T> {
         Arc::strong_count(&self.0) == 1
     }
 
+    /// Returns true if the last answer may be outdated, because the reads since then are silent.
+    pub(super) fn is_silent(&self) -> bool {
+        let reads = self.0.borrow();
+        let failed = reads.failure.as_ref().map(|(read, _)| *read);
+        let ended = reads.answer.as_ref().map(|it| it.read).max(failed);
+        ended < Some(reads.latest) && clock::now() >= reads.next_at
+    }
+
     /// Returns the result of `read`, without a time limit. Cancel safe.
     pub(super) async fn get(
         &self,
