@@ -1,4 +1,4 @@
-//! Compatibility with the frozen recordings of versions 0.1 and 0.2.2 in `recordings/`. The current code
+//! Compatibility with the frozen recordings of versions 0.1, 0.2.2 and 0.2.3 in `recordings/`. The current code
 //! reads them, continues where those versions left off, and writes identical bytes.
 //!
 //! `RINGLOCK_RECORD=1` writes the recordings again. CONTRIBUTING.md states when that is
@@ -16,7 +16,7 @@ use ringlock::proto::membership::view::{Nonces, View};
 use ringlock::proto::node::message::{Ballot, FenceCounterId, Reply, Request, ViewId};
 use ringlock::{Change, Config, Error, Fence, Format, Init, NodeConfig, OnMismatch, Plan, Router};
 use ringlock_test_support::node::{DEADLINE_MARGIN, ask};
-use ringlock_test_support::{RedisServer, ms, pause_since, wait_until};
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT, eventually, ms, pause_since, wait_until};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -610,4 +610,23 @@ fn a_plan_of_0_2_2_is_read_whole() {
     assert!(plan.to.failover());
     let json = |text: &str| serde_json::from_str::<Value>(text).unwrap();
     assert_eq!(json(&plan.to_json()), json(&text));
+}
+
+/// Node c is dead. A short job has begun its failover, which takes five minutes, and stored the timers.
+#[tokio::test]
+async fn a_router_credits_the_timers_of_0_2_3() {
+    let mut servers = rebuilt_from("state-0.2.3.json");
+    servers[2].kill();
+    let started = std::time::UNIX_EPOCH.elapsed().unwrap() - Duration::from_secs(600);
+    for server in &servers[..2] {
+        let timers: String = server.client().hget(MEMBER, "timers").unwrap();
+        let timers = timers.replace("<started>", &started.as_millis().to_string());
+        let () = server.client().hset(MEMBER, "timers", timers).unwrap();
+    }
+    let router = connect(&servers).await.unwrap();
+    eventually(TEST_TIMEOUT, "the failover is complete", || {
+        let view = router.view();
+        view.next().is_none() && view.out().contains("c")
+    })
+    .await;
 }

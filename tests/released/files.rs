@@ -8,7 +8,7 @@ use ringlock::node::redis::{RedisNode, RedisOptions};
 use ringlock::{Config, Plan};
 use serde_json::Value;
 
-const REVISIONS: [&str; 3] = ["fe4fda7", "2914f88", "eeff82e2"];
+const REVISIONS: [&str; 4] = ["fe4fda7", "2914f88", "eeff82e2", "4d02b92c"];
 
 pub(crate) fn read(file: &str) -> String {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/released");

@@ -18,4 +18,5 @@ mod files;
 #[cfg(feature = "cli")]
 mod program;
 mod r2914f88;
+mod r4d02b92c;
 mod rewritten;

@@ -165,3 +165,8 @@ fn answers_are_as_2914f88_gave_them() {
 fn answers_are_as_eeff82e2_gave_them() {
     answers_as("eeff82e2");
 }
+
+#[test]
+fn answers_are_as_4d02b92c_gave_them() {
+    answers_as("4d02b92c");
+}
