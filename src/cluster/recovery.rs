@@ -2,5 +2,5 @@
 
 pub(crate) mod alias;
 pub(crate) mod bootstrap;
-pub(crate) mod failover;
+pub(crate) mod promotion;
 pub(crate) mod surveyor;

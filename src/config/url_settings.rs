@@ -190,6 +190,20 @@ pub(crate) fn resembles_setting(name: &str) -> bool {
 }
 
 #[doc(hidden)]
+/// Returns `topology` with the value that `source` has for the URL setting `name`, if a cluster stores it.
+fn copy_setting(name: &str, source: &Topology, mut topology: Topology) -> Topology {
+    match name {
+        "replicas" => topology.replicas = source.replicas,
+        "failover" => topology = topology.with_failover(source.failover()),
+        "shared_leases" => topology.shared_leases |= source.shared_leases,
+        "max_ttl" => topology.max_ttl_ms = source.max_ttl_ms,
+        "view_lease" => topology.view_lease_ms = source.view_lease_ms,
+        "on_data_loss" => topology = topology.with_on_data_loss(source.on_data_loss()),
+        _ => {}
+    }
+    topology
+}
+
 impl Config {
     /// Returns what is wrong with the settings in the URLs for the `served` topology, with remedies.
     pub fn url_setting_problems(&self, served: &Topology) -> Vec<(String, &'static str)> {
@@ -267,17 +281,28 @@ impl Config {
         let router = parse(values).unwrap_or_else(|_| self.router.clone());
         let own = self.clone().router(router).layout();
         for name in values.keys() {
-            match &**name {
-                "replicas" => topology.replicas = own.replicas,
-                "failover" => topology = topology.with_failover(own.failover()),
-                "shared_leases" => topology.shared_leases |= own.shared_leases,
-                "max_ttl" => topology.max_ttl_ms = own.max_ttl_ms,
-                "view_lease" => topology.view_lease_ms = own.view_lease_ms,
-                "on_data_loss" => topology = topology.with_on_data_loss(own.on_data_loss()),
-                _ => {}
-            }
+            topology = copy_setting(name, &own, topology);
         }
         topology
+    }
+
+    /// Like [`Self::with_url_settings`]. A setting that differs `after` a change, and that the URLs lack,
+    /// has its default.
+    #[doc(hidden)]
+    pub fn with_url_settings_or_defaults(&self, before: Topology, after: &Topology) -> Topology {
+        let (defaults, mut topology) = (Self::default().layout(), before);
+        for name in [
+            "replicas",
+            "failover",
+            "max_ttl",
+            "view_lease",
+            "on_data_loss",
+        ] {
+            if copy_setting(name, after, topology.clone()) != topology {
+                topology = copy_setting(name, &defaults, topology);
+            }
+        }
+        self.with_url_settings(topology)
     }
 
     /// Returns how to avoid all waits on throwaway servers, in the terms of this configuration's source.

@@ -13,7 +13,7 @@ use crate::cluster::control::proposer;
 use crate::cluster::control::proposer::Vote;
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
-use crate::cluster::recovery::failover::before_quarantine;
+use crate::cluster::recovery::promotion::before_quarantine;
 use crate::error::{Error, NodeCause};
 use crate::proto::membership::cluster_name::origin;
 use crate::proto::membership::transition::{Action, Goal, Obstacle, Transition, WaitReason};

@@ -3,13 +3,13 @@
 mod application_data;
 mod dead_shards;
 mod failed_bootstraps;
-mod failover;
 mod force;
 mod health;
 mod lost_clusters;
 mod missed_changes;
 mod old_views;
 mod other_addresses;
+mod promotion;
 mod raise_fences;
 mod readmit;
 pub(crate) mod refusing_servers;

@@ -160,24 +160,7 @@ fn implied_by_urls(config: &Config, before: &View, after: &Topology) -> Result<T
         .iter()
         .filter(|it| !has(before, it) && listed.contains(&it.address));
     implied.nodes.extend(added.cloned());
-    // A setting that the URLs lack has its default. `config` has adopted the cluster's value instead.
-    let own = Config::default().layout();
-    if before.replicas != after.replicas {
-        implied.replicas = own.replicas;
-    }
-    if before.max_ttl_ms != after.max_ttl_ms {
-        implied.max_ttl_ms = own.max_ttl_ms;
-    }
-    if before.view_lease_ms != after.view_lease_ms {
-        implied.view_lease_ms = own.view_lease_ms;
-    }
-    if before.failover() != after.failover() {
-        implied = implied.with_failover(own.failover());
-    }
-    if before.on_data_loss() != after.on_data_loss() {
-        implied = implied.with_on_data_loss(own.on_data_loss());
-    }
-    Ok(config.with_url_settings(implied))
+    Ok(config.with_url_settings_or_defaults(implied, after))
 }
 
 /// Returns true if a change was completed or rolled back between the views `before` and `view`.

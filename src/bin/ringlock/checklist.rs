@@ -5,13 +5,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use console::style;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::output::Failure;
 use crate::table::table;
 
 /// The maximum number of distinct findings listed per check, each with its nodes.
 const MAX_FINDINGS: usize = 2;
+
+/// The check of replica promotions.
+pub(crate) const PROMOTION: &str = "promotion";
 
 /// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
@@ -47,11 +50,21 @@ impl CheckStatus {
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Check {
+    #[serde(serialize_with = "serialize_name")]
     pub(crate) check: &'static str,
     pub(crate) node: Option<String>,
     pub(crate) verdict: CheckStatus,
     pub(crate) detail: String,
     pub(crate) remedy: Option<String>,
+}
+
+fn serialize_name<S: Serializer>(name: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(stable_name(name))
+}
+
+/// Returns the name by which scripts know a check.
+pub(crate) fn stable_name(name: &str) -> &str {
+    if name == PROMOTION { "failover" } else { name }
 }
 
 /// The results of all checks.

@@ -1,5 +1,6 @@
 //! Connecting to a cluster, in order to manage it or for one lock.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -100,12 +101,13 @@ pub(crate) async fn connect_for(
     let (began, retry_for) = (Instant::now(), limit);
     let limit = limit.saturating_add(config.router.connect_timeout + DIAGNOSIS_MARGIN);
     let (progress, waits) = watch::channel(None);
+    let notice = Arc::new(WaitNotice::new(&config, init_command.into()));
     let connect = async {
         let mut is_reported = false;
         loop {
             let builder = RouterBuilder::from(config.clone());
             match builder
-                .on_progress(announcer(progress.clone(), &config, init_command, output))
+                .on_progress(announcer(progress.clone(), Arc::clone(&notice), output))
                 .connect()
                 .await
             {
@@ -159,27 +161,56 @@ error if may_be_failing_over(&error) => Failure::from(error)
 /// bootstrap has left to `remaining`.
 fn announcer(
     remaining: watch::Sender<Option<Duration>>,
-    config: &Config,
-    init_command: &str,
+    notice: Arc<WaitNotice>,
     output: Output,
 ) -> impl Fn(&ConnectProgress) + Send + Sync + use<> {
-    let (init_command, advice) = (init_command.to_owned(), config.throwaway_advice());
     let (began, is_unreachable_reported) = (Instant::now(), AtomicBool::new(false));
     move |progress| {
-        let is_news = match progress {
-            ConnectProgress::FirstStart { wait: left }
-            | ConnectProgress::Waiting { remaining: left } => {
-                remaining.send_replace(Some(*left)).is_none() && *left >= MIN_ANNOUNCED_WAIT
-            }
-            _ => {
-                began.elapsed() >= NOTICE_DELAY
-                    && !is_unreachable_reported.swap(true, Ordering::Relaxed)
-            }
+        let text = if let Some(left) = time_left(progress) {
+            remaining.send_replace(Some(left));
+            (left >= MIN_ANNOUNCED_WAIT)
+                .then(|| notice.once(progress))
+                .flatten()
+        } else {
+            let is_news = began.elapsed() >= NOTICE_DELAY
+                && !is_unreachable_reported.swap(true, Ordering::Relaxed);
+            is_news.then(|| progress.to_string())
         };
-        if is_news {
-            let text = progress.explain(&init_command, &advice);
+        if let Some(text) = text {
             output.note(&format!("ringlock: {text}"));
         }
+    }
+}
+
+/// Returns how long a bootstrap still waits, if `progress` is about that.
+pub(crate) fn time_left(progress: &ConnectProgress) -> Option<Duration> {
+    match *progress {
+        ConnectProgress::FirstStart { wait } => Some(wait),
+        ConnectProgress::Waiting { remaining } => Some(remaining),
+        _ => None,
+    }
+}
+
+/// Says why a bootstrap waits, and how to avoid that.
+pub(crate) struct WaitNotice {
+    init_command: String,
+    throwaway_advice: String,
+    is_given: AtomicBool,
+}
+
+impl WaitNotice {
+    pub(crate) fn new(config: &Config, init_command: String) -> Self {
+        Self {
+            init_command,
+            throwaway_advice: config.throwaway_advice(),
+            is_given: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the notice for `progress`, at the first call only.
+    pub(crate) fn once(&self, progress: &ConnectProgress) -> Option<String> {
+        let is_first = !self.is_given.swap(true, Ordering::Relaxed);
+        is_first.then(|| progress.explain(&self.init_command, &self.throwaway_advice))
     }
 }
 

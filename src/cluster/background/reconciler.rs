@@ -72,7 +72,7 @@ use crate::proto::membership::failover::{Outcome, Round};
 
 use crate::cluster::background::refresh::RefreshSignal;
 use crate::cluster::control::proposer::Vote;
-use crate::cluster::recovery::failover::before_quarantine;
+use crate::cluster::recovery::promotion::before_quarantine;
 use crate::cluster::registry::NodeRegistry;
 
 use crate::cluster::background::restart_task::RestartTask;

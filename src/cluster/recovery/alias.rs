@@ -272,7 +272,7 @@ impl Node for AliasedNode {
     }
 
     fn reconnect_if_older(&self, time: Instant) -> bool {
-        // An open connection to the view's address would hide a failover from `verify`.
+        // An open connection to the view's address would hide a promotion from `verify`.
         if let Some(unused) = self.unused_direct() {
             unused.reconnect_if_older(time);
         }

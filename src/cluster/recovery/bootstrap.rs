@@ -12,7 +12,7 @@ use crate::cluster::background::timing::idle_interval;
 use crate::cluster::control::fan_out::{self, ask_all, send_all};
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::NodeHandle;
-use crate::cluster::recovery::failover::{FailoverWatch, Stop};
+use crate::cluster::recovery::promotion::{PromotionWatch, Stop};
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::startup::progress::Listener;
 use crate::error::{Error, NodeCause};
@@ -104,22 +104,22 @@ pub(crate) async fn run(
     // Reuse the caller's fresh statuses. No view is sent before a later poll that also reads each
     // server's history.
     bootstrap.observe(now, now, clock::wall(), first_reports);
-    let mut failovers = FailoverWatch::new(servers);
-    failovers.check(&mut bootstrap, Stop::All).await;
+    let mut promotions = PromotionWatch::new(servers);
+    promotions.check(&mut bootstrap, Stop::All).await;
     loop {
         let outcome = take_steps(
             &mut bootstrap,
-            &mut failovers,
+            &mut promotions,
             registry,
             &caller,
             &mut on_wait,
         )
         .await?;
         let now = clock::now();
-        if !failovers.checks.must_retry(&bootstrap, now) {
+        if !promotions.checks.must_retry(&bootstrap, now) {
             return Ok(outcome);
         }
-        failovers
+        promotions
             .sleep_until(&mut bootstrap, now + POLL_INTERVAL)
             .await;
     }
@@ -128,16 +128,16 @@ pub(crate) async fn run(
 /// Carries out the steps of `bootstrap` until it ends or a request fails.
 async fn take_steps(
     bootstrap: &mut Bootstrap,
-    failovers: &mut FailoverWatch<'_>,
+    promotions: &mut PromotionWatch<'_>,
     registry: &NodeRegistry,
     caller: &BootstrapCaller<'_>,
     mut on_wait: impl FnMut(Duration),
 ) -> Result<Outcome, Error> {
-    let servers = failovers.servers;
-    let mut is_failover_checked = false;
+    let servers = promotions.servers;
+    let mut is_promotion_checked = false;
     loop {
         let step = bootstrap.next(fresh_nonce)?;
-        is_failover_checked &= matches!(step, Step::Observe | Step::Adopt(_));
+        is_promotion_checked &= matches!(step, Step::Observe | Step::Adopt(_));
         let wait_until = match step {
             Step::Observe => None,
             Step::Wait(until) => Some(until),
@@ -154,9 +154,9 @@ async fn take_steps(
                 }
                 continue;
             }
-            Step::Adopt(_) if !is_failover_checked && !bootstrap.is_waived() => {
-                is_failover_checked = true;
-                failovers.follow(bootstrap, registry).await?;
+            Step::Adopt(_) if !is_promotion_checked && !bootstrap.is_waived() => {
+                is_promotion_checked = true;
+                promotions.follow(bootstrap, registry).await?;
                 None
             }
             Step::Adopt(view) => {
@@ -177,7 +177,7 @@ async fn take_steps(
                 on_wait(remaining);
             }
             let wake_at = next_poll(bootstrap, caller, now);
-            failovers.sleep_until(bootstrap, wake_at.min(until)).await;
+            promotions.sleep_until(bootstrap, wake_at.min(until)).await;
         }
         if let Err(failed) = observe(bootstrap, servers).await {
             // A server that does not answer now may answer before the wait is over.

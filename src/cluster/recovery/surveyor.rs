@@ -183,7 +183,7 @@ impl<'a> Surveyor<'a> {
         Ok(())
     }
 
-    /// Reconnects to each member whose server is not the one that the view lists. After a failover, an
+    /// Reconnects to each member whose server is not the one that the view lists. After a promotion, an
     /// open connection stays with the old primary, and this router would compete with the others to admit
     /// that server. Returns true if any connection was replaced.
     async fn reconnect_unlisted(&self, view: &View) -> bool {

@@ -171,7 +171,12 @@ impl Listener {
         } else {
             ConnectProgress::Waiting { remaining: wait }
         };
-        let text = progress.explain("ringlock init --now", &self.throwaway_advice);
+        // The reader of a program's log may not have the CLI.
+        let text = if is_first {
+            format!("{progress}. {}", self.throwaway_advice)
+        } else {
+            progress.explain("", &self.throwaway_advice)
+        };
         events::first_start_waits(wait, &text);
         match &self.callback {
             Some(hear) => hear(&progress),

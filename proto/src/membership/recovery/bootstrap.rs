@@ -19,16 +19,18 @@
 
 mod adoption;
 mod clock_epoch;
-mod failover_checks;
 mod goal;
+mod promotion_checks;
 mod server;
 mod takeover;
 
 use std::time::Duration;
 
 use self::clock_epoch::agreed_epoch;
-pub use self::failover_checks::{CheckResult, FailoverChecks};
 pub use self::goal::{Goal, diverges};
+#[doc(hidden)]
+pub use self::promotion_checks::PromotionChecks as FailoverChecks;
+pub use self::promotion_checks::{CheckResult, PromotionChecks};
 pub use self::server::{History, Report};
 use self::server::{Server, end_of_wait, idle_start};
 use self::takeover::TakeoverDelay;

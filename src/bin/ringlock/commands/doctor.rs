@@ -2,10 +2,10 @@
 
 pub(crate) mod checks;
 pub(crate) mod data_loss;
-mod failover;
 pub(crate) mod key_sharing;
 mod node_list;
 pub(crate) mod prefixes;
+mod promotion;
 pub(crate) mod spread;
 mod views;
 
@@ -17,6 +17,7 @@ use clap::Args;
 use ringlock::node::redis::inspect::Server;
 use ringlock::{Config, ConfigError, NodeError, NodeErrorKind};
 
+use crate::checklist::stable_name;
 use crate::checklist::{CheckStatus, Report};
 use crate::cluster::{Cluster, ClusterSnapshot};
 use crate::config_source::{ConfigSource, SourceOptions};
@@ -69,7 +70,14 @@ pub(crate) async fn run(
     if !options.quiet {
         output.list(
             &report,
-            |report| report.names().into_iter().map(str::as_bytes).collect(),
+            |report| {
+                report
+                    .names()
+                    .into_iter()
+                    .map(stable_name)
+                    .map(str::as_bytes)
+                    .collect()
+            },
             |report| format!("{report}\n{}", report.summary()),
         )?;
     }
@@ -91,7 +99,7 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
                 &snapshot,
                 report,
             );
-            failover::check(&mut snapshot, report).await;
+            promotion::check(&mut snapshot, report).await;
             key_sharing::check(&setup.config, &snapshot, report);
             let topology = snapshot.view.as_ref().map(|it| it.target().clone());
             let topology = topology.unwrap_or_else(|| setup.config.layout());

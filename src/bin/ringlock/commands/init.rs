@@ -16,7 +16,7 @@ use crate::cluster::addresses::has_intact_majority;
 use crate::cluster::adoption::{adoption_problem, has_serving_majority};
 use crate::cluster::{Cluster, ClusterSnapshot, State, key_prefix};
 use crate::config_source::{ConfigSource, SourceOptions};
-use crate::connection::{RESUME_ADVICE, refuse_memory, warn_if_outdated};
+use crate::connection::{RESUME_ADVICE, WaitNotice, refuse_memory, time_left, warn_if_outdated};
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
@@ -191,14 +191,11 @@ pub(crate) async fn connect_with(
     output: Output,
 ) -> Result<Router, Failure> {
     let mut interrupts = Interrupts::listen()?;
-    let reporter = Mutex::new(WaitReporter {
-        reporter: ProgressReporter::new(output),
-        init_command: source.qualify("ringlock init --now"),
-        throwaway_advice: Some(config.throwaway_advice()),
-    });
+    let reporter = Mutex::new(ProgressReporter::new(output));
+    let notice = WaitNotice::new(&config, source.qualify("ringlock init --now"));
     let builder = adjust(config.into()).on_progress(move |progress| {
         if let Ok(mut reporter) = reporter.lock() {
-            reporter.report(progress);
+            report_progress(&mut reporter, &notice, progress);
         }
     });
     tokio::select! {
@@ -253,26 +250,19 @@ fn check_key_prefix(config: &Config, view: &View) -> Result<(), Failure> {
 }
 
 /// Explains a bootstrap's wait once, and then shows the time left.
-struct WaitReporter {
-    reporter: ProgressReporter,
-    init_command: String,
-    /// `None` once the wait has been explained.
-    throwaway_advice: Option<String>,
-}
-
-impl WaitReporter {
-    fn report(&mut self, progress: &ConnectProgress) {
-        const WAIT_MESSAGE: &str = "waiting until all earlier locks have expired";
-        let (ConnectProgress::FirstStart { wait: left }
-        | ConnectProgress::Waiting { remaining: left }) = *progress
-        else {
-            return self.reporter.report(&progress.to_string(), None);
-        };
-        let advice = self.throwaway_advice.take_if(|_| !left.is_zero());
-        if let Some(advice) = advice {
-            let text = progress.explain(&self.init_command, &advice);
-            self.reporter.introduce(&text, WAIT_MESSAGE);
-        }
-        self.reporter.report(WAIT_MESSAGE, Some(left));
+fn report_progress(
+    reporter: &mut ProgressReporter,
+    notice: &WaitNotice,
+    progress: &ConnectProgress,
+) {
+    const WAIT_MESSAGE: &str = "waiting until all earlier locks have expired";
+    let Some(left) = time_left(progress) else {
+        return reporter.report(&progress.to_string(), None);
+    };
+    if !left.is_zero()
+        && let Some(text) = notice.once(progress)
+    {
+        reporter.introduce(&text, WAIT_MESSAGE);
     }
+    reporter.report(WAIT_MESSAGE, Some(left));
 }

@@ -1,7 +1,7 @@
 //! A bootstrap against lock tables, with a clock that the test advances.
 
-mod failover;
 mod force;
+mod promotion;
 mod servers;
 mod takeover;
 

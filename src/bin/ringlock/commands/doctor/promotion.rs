@@ -1,4 +1,4 @@
-//! The check for failovers that can give a key two holders.
+//! The check for promotions that can give a key two holders.
 //!
 //! The other nodes exclude a replaced primary by a majority vote. If half of the nodes or more have
 //! an old primary that still runs and is not stopped, those servers keep confirming the old view
@@ -14,10 +14,8 @@ use ringlock::proto::membership::loss_waits::waits_after_loss;
 use ringlock::proto::membership::view::topologies;
 
 use super::data_loss;
-use crate::checklist::Report;
+use crate::checklist::{PROMOTION as CHECK, Report};
 use crate::cluster::{ClusterSnapshot, Inspection, ServerReport};
-
-const CHECK: &str = "failover";
 
 const MIN_REPLICAS: &str = "min-replicas-to-write";
 const MAX_LAG: &str = "min-replicas-max-lag";
@@ -52,13 +50,13 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
         }
     }
     let names = most_exposed_topology(snapshot, &replicated, &unprotected);
-    let can_fail_over = replicated.iter().filter(|it| names.contains(it)).count();
+    let with_replicas = replicated.iter().filter(|it| names.contains(it)).count();
     let unprotected = unprotected.iter().filter(|(name, _)| names.contains(name));
     let unprotected: Vec<_> = unprotected
         .map(|(name, it)| format!("{name}: {it}"))
         .collect();
     let (members, exposed) = (names.len(), unprotected.len());
-    if can_fail_over == 0 {
+    if with_replicas == 0 {
         report.ok(CHECK, None, "no node is known to have replicas");
     } else if snapshot
         .view
@@ -72,10 +70,10 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
             "a primary that is cut off stops writing after {MAX_LAG}, which must be at least 2 s below the delay of a promotion; one that resumes after a freeze may still grant locks for a second"
         );
         report.ok(CHECK, None, detail);
-    } else if 2 * can_fail_over < members {
+    } else if 2 * with_replicas < members {
         // Protected nodes count too: a server that rejects writes still confirms the old view.
         let detail = format!(
-            "{can_fail_over} of {members} nodes have replicas, and after a promotion a majority excludes an old primary"
+            "{with_replicas} of {members} nodes have replicas, and after a promotion a majority excludes an old primary"
         );
         report.ok(CHECK, None, detail);
     } else {
@@ -90,7 +88,7 @@ pub(super) async fn check(snapshot: &mut ClusterSnapshot<'_>, report: &mut Repor
 
 /// Says how many promotions among the nodes `names` can give a key two holders.
 fn describe_limit(snapshot: &ClusterSnapshot<'_>, names: &[String]) -> String {
-    // The nodes on one Redis Cluster primary fail over together.
+    // The nodes on one Redis Cluster primary are promoted together.
     let reports = snapshot
         .server_reports
         .iter()
@@ -108,7 +106,7 @@ fn describe_limit(snapshot: &ClusterSnapshot<'_>, names: &[String]) -> String {
     }
 }
 
-/// Returns the node names of the topology that a failover endangers most. During a membership change,
+/// Returns the node names of the topology that a promotion endangers most. During a membership change,
 /// the old and the new nodes each need their own majority.
 fn most_exposed_topology(
     snapshot: &ClusterSnapshot<'_>,
@@ -171,7 +169,7 @@ async fn check_settings(seen: &mut Inspection<'_>, server: &Server) -> Result<()
             delay.ok_or("no sentinel answers SENTINEL MASTER")?,
         )
     } else {
-        // Other servers do not know their failover delay.
+        // Other servers do not know their promotion delay.
         return Ok(());
     };
     if Duration::from_secs(max_lag).saturating_add(LAG_MARGIN) > delay {

@@ -1,8 +1,8 @@
-//! Failovers, outdated configurations, wrong clocks and durable restarts.
+//! Promotions, outdated configurations, wrong clocks and durable restarts.
 
 use std::ops::Range;
 
-use ringlock_proto::membership::bootstrap::{Bootstrap, CheckResult, FailoverChecks};
+use ringlock_proto::membership::bootstrap::{Bootstrap, CheckResult, PromotionChecks};
 use ringlock_proto::membership::former_primary;
 use ringlock_proto::membership::placeholder::excluded_at;
 use ringlock_proto::membership::seal::{has_lineage, is_sealed};
@@ -137,7 +137,7 @@ impl Explored {
         }
         // A starter may have paused before any step, so each check counts as its first.
         let now = starter_clock(tick);
-        FailoverChecks::default().record(bootstrap, result, now, now);
+        PromotionChecks::default().record(bootstrap, result, now, now);
     }
 
     /// The view that a mutant proposes instead of an exclusion: it admits the new server

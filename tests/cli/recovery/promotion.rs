@@ -1,4 +1,4 @@
-//! What the commands do and advise when nodes can fail over, and whether the advice works.
+//! What the commands do and advise when replicas can be promoted, and whether the advice works.
 
 use std::io::{BufRead, BufReader};
 
@@ -42,7 +42,7 @@ fn limit_writes(server: &RedisServer, min_replicas: u32, max_lag: u32) {
     }
 }
 
-/// Returns the failover check of a `doctor` that exits with 0.
+/// Returns the promotion check of a `doctor` that exits with 0.
 #[track_caller]
 fn check(testbed: &Testbed) -> Value {
     let run = testbed.run(&["doctor", "--json"]);
@@ -230,7 +230,7 @@ fn a_former_primary_is_readmitted_after_the_step_that_status_advises() {
 }
 
 #[test]
-fn doctor_does_not_count_joining_nodes_against_a_failover() {
+fn doctor_does_not_count_joining_nodes_against_a_promotion() {
     let (primary, _replicas) = replicated(1);
     let testbed =
         Testbed::from_servers(vec![primary, RedisServer::start(), RedisServer::start()], 1);

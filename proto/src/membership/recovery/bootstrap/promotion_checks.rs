@@ -33,7 +33,7 @@ pub struct CheckResult {
 
 /// What a process remembers about its checks during one bootstrap.
 #[derive(Clone, Debug, Default)]
-pub struct FailoverChecks {
+pub struct PromotionChecks {
     /// For each server, the start of the last check that its sentinels have answered.
     checked_at: Vec<Option<Instant>>,
     /// When a check last restarted the wait.
@@ -42,7 +42,7 @@ pub struct FailoverChecks {
     view_deadline: Option<Instant>,
 }
 
-impl FailoverChecks {
+impl PromotionChecks {
     /// Applies the `result` of a check that ran from `began` until `now`. Returns true if a former
     /// primary may have served until now, which restarts the wait.
     pub fn record(

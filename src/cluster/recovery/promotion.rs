@@ -1,4 +1,4 @@
-//! Stopping the servers that were members before a failover, and still run as primaries
+//! Stopping the servers that were members before a promotion, and still run as primaries
 //! (PROTOCOL T9).
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::NodeHandle;
 use crate::cluster::registry::NodeRegistry;
 use crate::error::{Error, NodeCause};
-use crate::proto::membership::bootstrap::{Bootstrap, CheckResult, FailoverChecks};
+use crate::proto::membership::bootstrap::{Bootstrap, CheckResult, PromotionChecks};
 use crate::proto::membership::former_primary;
 use crate::proto::membership::identity::names_sentinels;
 use crate::proto::membership::view::View;
@@ -47,21 +47,21 @@ pub(crate) struct Stopped {
 }
 
 /// Looks for former primaries during one bootstrap.
-pub(crate) struct FailoverWatch<'a> {
+pub(crate) struct PromotionWatch<'a> {
     /// The servers of the bootstrap.
     pub(crate) servers: &'a [NodeHandle],
-    pub(crate) checks: FailoverChecks,
+    pub(crate) checks: PromotionChecks,
     /// The addresses of the former primaries that a warning has named.
     reported: BTreeSet<Arc<str>>,
     /// Whether a warning has reported an incomplete check.
     is_incomplete_reported: bool,
 }
 
-impl<'a> FailoverWatch<'a> {
+impl<'a> PromotionWatch<'a> {
     pub(crate) fn new(servers: &'a [NodeHandle]) -> Self {
         Self {
             servers,
-            checks: FailoverChecks::default(),
+            checks: PromotionChecks::default(),
             reported: BTreeSet::new(),
             is_incomplete_reported: false,
         }
@@ -97,7 +97,7 @@ impl<'a> FailoverWatch<'a> {
         }
     }
 
-    /// Stops any of the servers that a failover has replaced during the wait, and makes the next
+    /// Stops any of the servers that a promotion has replaced during the wait, and makes the next
     /// observation reach its successor.
     pub(crate) async fn follow(
         &mut self,

@@ -82,7 +82,7 @@ fn a_reported_demotion_prolongs_the_wait_only_after_a_gap_in_the_checks() {
     for (gap, wait) in [(4, 26), (6, 30)] {
         let mut servers = Servers::new(1);
         let mut bootstrap = servers.begin(first(1, 30));
-        let mut checks = FailoverChecks::default();
+        let mut checks = PromotionChecks::default();
         servers.run(&mut bootstrap);
         // No sentinel answers the second check.
         for (pause, last_seen) in [(0, Some(900)), (gap / 2, None), (gap / 2, Some(0))] {
@@ -108,7 +108,7 @@ fn a_bootstrap_retries_until_the_result_of_a_check_is_stored_or_has_expired() {
             ..CheckResult::default()
         };
         let mut bootstrap = servers.begin(goal);
-        let (mut checks, now) = (FailoverChecks::default(), servers.now);
+        let (mut checks, now) = (PromotionChecks::default(), servers.now);
         assert!(!checks.must_retry(&bootstrap, now));
         checks.record(&mut bootstrap, result, now, now);
         assert!(checks.must_retry(&bootstrap, now));
