@@ -583,7 +583,8 @@ impl Router {
     /// while that work still runs. Make such work watch [`Guard::lost`], or fence its writes. To
     /// revoke nothing, pass [`Duration::MAX`] and bound the call with a timer of your own.
     ///
-    /// Once no lease is held, the call waits up to two more seconds for the releases. Keys that
+    /// Once no lease is held, the call waits up to two more seconds for the releases. If the router has
+    /// found a server dead or restarted, it takes a few more to begin the recovery. Keys that
     /// [`at_least`](Acquire::at_least) or [`grace`](Acquire::grace) keep locked are not waited for,
     /// and do not count against `all_released`. If the process exits before that time is over, they
     /// stay locked until they expire: after `at_least`, or the TTL plus `grace`, whichever is longer.

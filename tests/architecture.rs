@@ -578,7 +578,7 @@ fn every_check_that_a_rule_cites_exists() {
 }
 
 #[test]
-fn an_operating_rule_covers_every_assumption_of_the_protocol() {
+fn the_guide_states_every_assumption_of_the_protocol() {
     let protocol = read("docs/PROTOCOL.md").unwrap();
     let guide = read("docs/guide/guarantees.md").unwrap();
     let assumptions: Vec<&str> = rules(&protocol)
@@ -586,15 +586,22 @@ fn an_operating_rule_covers_every_assumption_of_the_protocol() {
         .filter(|id| id.starts_with('D'))
         .collect();
     assert!(assumptions.len() > 10, "{assumptions:?}");
-    let rows = (1..)
-        .take_while(|rule| guide.contains(&format!("\n{rule}. **")))
-        .map(|rule| {
-            protocol
-                .lines()
-                .find(|it| it.starts_with(&format!("| {rule}. ")))
-                .unwrap()
-        });
-    let covered: BTreeSet<_> = rows.flat_map(|row| row.split([' ', ','])).collect();
+    let count = (1..).take_while(|rule| guide.contains(&format!("\n{rule}. **")));
+    let known: Vec<_> = count.map(|rule| format!("rule {rule}")).collect();
+    let mut covered = BTreeSet::new();
+    for row in protocol.lines().filter_map(|it| it.strip_prefix("| ")) {
+        let Some((ids, places)) = row.split_once(" | ") else {
+            continue;
+        };
+        if ids.split(", ").all(|id| assumptions.contains(&id)) {
+            // The test of the documents follows the links.
+            for place in places.trim_end_matches(" |").split("; ") {
+                let is_rule = known.iter().any(|it| it == place);
+                assert!(is_rule || place.contains("](guide/"), "{row}");
+            }
+            covered.extend(ids.split(", "));
+        }
+    }
     for id in assumptions {
         assert!(covered.contains(id), "{id}");
     }
