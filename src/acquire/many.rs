@@ -5,7 +5,6 @@ use std::future::Future;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::error::Error;
-use crate::lease::resume::resumed;
 
 mod all;
 mod call;
@@ -38,16 +37,12 @@ async fn complete<F: Future>(
     mut each: impl FnMut(F::Output),
 ) {
     let mut under_way = FuturesUnordered::new();
-    let all = async {
-        loop {
-            let room = MAX_IN_FLIGHT - under_way.len();
-            under_way.extend(operations.by_ref().take(room));
-            match under_way.next().await {
-                Some(output) => each(output),
-                None => return,
-            }
+    loop {
+        let room = MAX_IN_FLIGHT - under_way.len();
+        under_way.extend(operations.by_ref().take(room));
+        match under_way.next().await {
+            Some(output) => each(output),
+            None => return,
         }
-    };
-    // The last operation may not have waited, although the caller has.
-    resumed(std::pin::pin!(all)).await;
+    }
 }

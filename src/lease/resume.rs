@@ -58,17 +58,13 @@ fn prepare_thread(may_wait: bool) {
 /// Polls a call, and resumes its caller if it is ready.
 #[inline]
 fn resume<T>(is_waiting: &mut bool, may_wait: bool, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
-    // A call for several keys has calls of its own, and may end while one of those is still pending.
-    let has_outer_overtaken = THREAD.with(|it| {
-        let outer = it.has_overtaken.get();
-        it.has_overtaken.set(outer || *is_waiting);
-        outer
-    });
+    if *is_waiting {
+        THREAD.with(|it| it.has_overtaken.set(true));
+    }
     let polled = poll();
     *is_waiting = polled.is_pending();
     match polled {
         Poll::Ready(_) => prepare_thread(may_wait),
-        Poll::Pending if has_outer_overtaken => {}
         Poll::Pending => THREAD.with(|it| it.has_overtaken.set(false)),
     }
     polled

@@ -288,7 +288,11 @@ impl Kind {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_that_blocks_after_any_wait_stalls_no_other_task() {
-    for_each_kind(&ARMS, async |kind, cluster, [router, other]| {
+    for_each_kind(&ARMS, async |kind, cluster, [_, other]| {
+        // Replies are relayed only to the runtime that has connected, and those to a set can be a batch.
+        let connect = builder(cluster).connect();
+        let connect = || tokio::runtime::Runtime::new().unwrap().block_on(connect);
+        let router = std::thread::spawn(connect).join().unwrap().unwrap();
         let lock = |router| tokio::spawn(block_after(kind.lock(router, TEST_TIMEOUT)).map_ok(drop));
         let lazy = builder(cluster).connect_lazy().unwrap();
         lock(&lazy).await.unwrap().unwrap();
