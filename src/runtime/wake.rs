@@ -4,8 +4,10 @@
 //! a system call each time, and a busy runtime takes only one task from there in a few dozen. So after
 //! a batch of replies, a connection spawns one task that wakes the callers inside their runtime.
 //!
-//! This applies to every caller that waits in a task on one of that runtime's workers. The workers may be
-//! blocked, so if none comes for a moment, the connection wakes its callers itself until one does.
+//! This applies to every caller that waits on one of that runtime's workers. A caller with a waker of its own
+//! may be in a stream, or in another executor that blocks the worker. So if no worker comes for a moment, the
+//! connection wakes such callers itself until one does. A task gains nothing from that, and would starve in the
+//! shared queue of a runtime that is merely busy.
 //!
 //! A connection's own thread reads each reply at once, however busy the application is. Its callers
 //! would always find it idle, and write their requests one by one. So the connection holds requests
@@ -15,7 +17,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem::replace;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, RawWakerVTable, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,13 +27,14 @@ use tokio::time::{Instant, sleep_until};
 use crate::runtime::application::ApplicationContext;
 use crate::runtime::{helper, worker};
 
-/// For fewer replies, the extra task would cost more than it saves.
+/// For fewer replies, the extra task would cost more than it saves. With several workers, it spares even a
+/// single task one in `lease/resume.rs`.
 const MIN_BATCH: usize = 3;
 
 /// From this many callers that have their replies and have yet to run, the runtime counts as busy.
 const MIN_BUSY: usize = 4;
 
-/// How long callers wait for a worker. The timer adds up to 2 ms.
+/// How long callers with wakers of their own wait for a worker. The timer adds up to 2 ms.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The sending end of a connection.
@@ -43,8 +46,25 @@ pub(crate) trait Batching: Send + Sync + 'static {
 }
 
 thread_local! {
-    /// Inside [`Relay::batch`], its runtime. Also the callers there that have been answered.
-    static BATCH: RefCell<(Option<Id>, Vec<Waker>)> = const { RefCell::new((None, Vec::new())) };
+    /// Inside [`Relay::batch`], whom it relays. Also the callers that it has answered.
+    static BATCH: RefCell<(Option<Audience>, Vec<Waker>)> = const { RefCell::new((None, Vec::new())) };
+}
+
+#[derive(Clone, Copy)]
+struct Audience {
+    runtime: Id,
+    tasks: TaskWakers,
+    is_only_tasks: bool,
+}
+
+/// Recognizes the wakers of tokio's tasks.
+#[derive(Clone, Copy)]
+struct TaskWakers(&'static RawWakerVTable);
+
+impl TaskWakers {
+    fn include(self, waker: &Waker) -> bool {
+        std::ptr::eq(waker.vtable(), self.0)
+    }
 }
 
 /// The caller that awaits a reply, if any.
@@ -70,8 +90,11 @@ impl Caller {
     pub(crate) fn answer(&mut self) -> Option<Waker> {
         let mut waker = Some(self.waker.take()?);
         let _ = BATCH.try_with(|batch| {
-            let (runtime, wakers) = &mut *batch.borrow_mut();
-            wakers.extend(waker.take_if(|_| runtime.is_some() && *runtime == self.runtime));
+            let (audience, wakers) = &mut *batch.borrow_mut();
+            let audience = audience.filter(|it| Some(it.runtime) == self.runtime);
+            wakers.extend(waker.take_if(|waker| {
+                audience.is_some_and(|it| !it.is_only_tasks || it.tasks.include(waker))
+            }));
         });
         waker.inspect(|_| self.runtime = None)
     }
@@ -88,13 +111,14 @@ impl Caller {
 pub(crate) struct Relay {
     /// The runtime that created the router, unless the connection runs there itself.
     runtime: Option<Handle>,
+    tasks: TaskWakers,
     relayed: Arc<Mutex<Relayed>>,
 }
 
 #[derive(Default)]
 struct Relayed {
     wakers: Vec<Waker>,
-    /// When the oldest of them stops waiting for a worker.
+    /// When the oldest of them that is not a task stops waiting for a worker.
     deadline: Option<Instant>,
     has_timer: bool,
     /// The tasks that have been spawned to wake them, and have yet to run.
@@ -102,10 +126,12 @@ struct Relayed {
 }
 
 impl Relay {
-    pub(crate) fn new() -> Self {
+    /// Must be awaited directly by a background task.
+    pub(crate) async fn new() -> Self {
         let runtime = ApplicationContext::current().runtime;
         Self {
             runtime: runtime.filter(|_| helper::must_not_block()),
+            tasks: poll_fn(|context| Poll::Ready(TaskWakers(context.waker().vtable()))).await,
             relayed: Arc::default(),
         }
     }
@@ -117,12 +143,17 @@ impl Relay {
         replies: usize,
         deliver: impl FnOnce(),
     ) {
-        let is_overdue = |it: &Relayed| it.deadline.is_some() && !it.has_timer;
-        let is_relayed = replies >= MIN_BATCH && !is_overdue(&self.relayed.lock());
-        let Some(runtime) = self.runtime.as_ref().filter(|_| is_relayed) else {
+        let is_worthwhile = |it: &&Handle| replies >= MIN_BATCH || it.metrics().num_workers() > 1;
+        let Some(runtime) = self.runtime.as_ref().filter(is_worthwhile) else {
             return deliver();
         };
-        BATCH.with_borrow_mut(|it| it.0 = Some(runtime.id()));
+        let is_overdue = |it: &Relayed| it.deadline.is_some() && !it.has_timer;
+        let audience = Audience {
+            runtime: runtime.id(),
+            tasks: self.tasks,
+            is_only_tasks: replies < MIN_BATCH || is_overdue(&self.relayed.lock()),
+        };
+        BATCH.with_borrow_mut(|it| it.0 = Some(audience));
         // The batch ends even in a panic, because other routers share the thread.
         scopeguard::defer!(BATCH.with_borrow_mut(|it| it.0 = None));
         deliver();
@@ -130,11 +161,14 @@ impl Relay {
             return;
         }
         let mut relayed = self.relayed.lock();
+        let are_tasks = BATCH.with_borrow(|it| it.1.iter().all(|it| self.tasks.include(it)));
         BATCH.with_borrow_mut(|it| relayed.wakers.append(&mut it.1));
-        let deadline = || Instant::now() + WORKER_TIMEOUT;
-        relayed.deadline.get_or_insert_with(deadline);
-        if !replace(&mut relayed.has_timer, true) {
-            tokio::spawn(wake_when_overdue(Arc::clone(&self.relayed)));
+        if !are_tasks {
+            let deadline = || Instant::now() + WORKER_TIMEOUT;
+            relayed.deadline.get_or_insert_with(deadline);
+            if !replace(&mut relayed.has_timer, true) {
+                tokio::spawn(wake_when_overdue(Arc::clone(&self.relayed), self.tasks));
+            }
         }
         if relayed.wakers.len() >= MIN_BUSY {
             sender.hold_requests();
@@ -178,13 +212,14 @@ async fn wake_in_runtime(relayed: Arc<Mutex<Relayed>>, sender: Arc<impl Batching
     }
 }
 
-async fn wake_when_overdue(relayed: Arc<Mutex<Relayed>>) {
+async fn wake_when_overdue(relayed: Arc<Mutex<Relayed>>, tasks: TaskWakers) {
     loop {
         let deadline = {
             let mut relayed = relayed.lock();
             let Some(deadline) = relayed.deadline.filter(|it| Instant::now() < *it) else {
                 relayed.has_timer = false;
-                return relayed.wakers.drain(..).for_each(Waker::wake);
+                let others = relayed.wakers.extract_if(.., |it| !tasks.include(it));
+                return others.for_each(Waker::wake);
             };
             deadline
         };

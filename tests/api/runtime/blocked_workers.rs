@@ -1,6 +1,8 @@
 //! Leases are renewed whatever the application does to its runtime.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
+use std::task::Poll;
 
 use parking_lot::Mutex;
 use ringlock::{Change, Guard, Init, Loss, NodeConfig, Password, Router, blocking};
@@ -184,6 +186,30 @@ fn calls_in_block_on_need_no_worker() {
         .unwrap();
     resume.send(()).expect("the worker is still blocked");
     runtime.block_on(worker).unwrap().unwrap();
+}
+
+/// A busy runtime takes a task from its shared queue only once in a few dozen, so callers that are woken
+/// there one by one fall ever further behind.
+#[test]
+fn a_busy_runtime_resumes_a_batch_of_callers_together() {
+    const CALLS: u64 = 200;
+    let (cluster, [runtime, _]) = (Cluster::start(Arm::Redis, 1), smallest_runtimes());
+    runtime.block_on(async {
+        let (router, polls) = (cluster.router(1).await, Arc::new(AtomicU64::new(0)));
+        router.with(KEY, async |_| ()).await.unwrap();
+        let busy = Arc::clone(&polls);
+        tokio::spawn(std::future::poll_fn(move |context| {
+            busy.fetch_add(1, Ordering::Relaxed);
+            std::thread::sleep(ms(1));
+            context.waker().wake_by_ref();
+            Poll::<()>::Pending
+        }));
+        let calls = (0..CALLS).map(|key| tokio::spawn(router.acquire(key).into_future()));
+        let guards = futures_util::future::try_join_all(calls).await.unwrap();
+        assert!(guards.iter().all(Result::is_ok));
+        let polls = polls.load(Ordering::Relaxed);
+        assert!(polls < 10 * CALLS, "{polls}");
+    });
 }
 
 #[test]
