@@ -55,6 +55,8 @@ fn is_own_thread(runtime: Id) -> bool {
 /// Returns the thread that stands by for `runtime`, if it needs one.
 pub(crate) fn standby_for(runtime: &Handle) -> Option<Arc<dyn TimerThread>> {
     let is_needed = runtime.runtime_flavor() == RuntimeFlavor::CurrentThread
+        // A task runs only while its runtime does.
+        && tokio::task::try_id().is_none()
         && paused::has_memory_nodes_in_real_time()
         && !is_own_thread(runtime.id());
     is_needed.then(find_thread).flatten()

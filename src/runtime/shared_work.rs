@@ -149,14 +149,24 @@ impl<F: Future + Unpin> Future for Helper<'_, F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let polled = Pin::new(&mut self.wait).poll(context);
         // The work has timers, which need a runtime.
-        if let Some(work) = self.work.filter(|_| Handle::try_current().is_ok()) {
+        if let Some(work) = self.work
+            && polled.is_pending()
+            && Handle::try_current().is_ok()
+        {
+            let is_new = self.place.is_none();
             self.register(work, Some(context.waker()));
-            // A runtime that is blocked would not wake work that has used up its budget.
-            let mut step = coop::unconstrained(std::future::poll_fn(|_| work.poll_if_due()));
-            let _ = Pin::new(&mut step).poll(context);
+            if is_new {
+                // The task gets its chance first, because it serves the callers in batches.
+                work.notify_if_due();
+            } else {
+                // A runtime that is blocked would not wake work that has used up its budget.
+                let mut step = coop::unconstrained(std::future::poll_fn(|_| work.poll_if_due()));
+                let _ = Pin::new(&mut step).poll(context);
+            }
         }
-        Pin::new(&mut self.wait).poll(context)
+        polled
     }
 }
 
