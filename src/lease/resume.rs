@@ -33,7 +33,8 @@ fn prepare_thread(may_wait: bool) {
     }
     let (has_overtaken, waking_task) =
         THREAD.with(|it| (it.has_overtaken.take(), it.waking_task.take()));
-    let event = log_queue::take_own();
+    // An urgent result leaves its events to the thread's next call.
+    let event = if may_wait { log_queue::take_own() } else { 0 };
     if !(has_overtaken || waking_task.is_some() || event > 0 || handles::has_pending()) {
         return;
     }
@@ -77,12 +78,10 @@ pub(crate) fn resumed<F: Future + Unpin>(mut work: F) -> impl Future<Output = F:
 }
 
 /// Resumes the caller when it is dropped. This is for a call that the router's tasks carry out and
-/// report, such as a connect, so all events since its start count as its own.
+/// report, such as a connect, or that may be the last before an exit. So all queued events count as its own.
 pub(crate) fn resume_on_drop() -> impl Drop {
-    scopeguard::guard(log_queue::newest(), |since| {
-        if log_queue::newest() > since {
-            log_queue::add_all();
-        }
+    scopeguard::guard((), |()| {
+        log_queue::add_all();
         THREAD.with(|it| it.has_overtaken.set(true));
         return_to_caller();
     })

@@ -124,6 +124,7 @@ pub(crate) fn take_own() -> u64 {
 pub(crate) fn wait_in_call(position: u64) {
     let keeps_up = || (QUEUE.get().0.lock().progress).is_some_and(|it| it.1 < CALL_TIMEOUT);
     if position > 0 && keeps_up() {
+        let position = position.min(newest());
         wait_for(position, CALL_TIMEOUT, Instant::now() + CALL_TIMEOUT);
     }
 }

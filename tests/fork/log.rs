@@ -19,6 +19,8 @@ pub(crate) const SCENES: &[(&str, Scene)] = scenes![
     only_the_end_of_the_holders_thread_waits_for_the_warning_of_a_loss,
     an_exit_waits_for_a_slow_warning,
     a_failed_call_waits_for_the_warning_that_explains_it,
+    a_shutdown_waits_for_the_queued_warnings,
+    the_call_after_a_loss_waits_for_its_warning,
     a_call_does_not_wait_for_the_events_of_others,
     no_exit_waits_for_a_log_that_is_known_to_be_stuck,
     a_stuck_log_keeps_few_events_and_reports_the_gap,
@@ -84,6 +86,30 @@ fn a_failed_call_waits_for_the_warning_that_explains_it(_: &Stage) {
         wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
         router.try_acquire("job").await.unwrap_err();
         assert_eq!(lines.try_recv().as_deref(), Ok("lost"));
+    });
+}
+
+/// The process may exit right after it, without dropping its runtime.
+fn a_shutdown_waits_for_the_queued_warnings(stage: &Stage) {
+    let lines = slow_log(ms(20));
+    runtime().block_on(async {
+        let router = connect(stage).await;
+        let _doomed = doomed(stage, &router, 1).await;
+        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        router.shutdown().await;
+        assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
+    });
+}
+
+fn the_call_after_a_loss_waits_for_its_warning(stage: &Stage) {
+    let lines = slow_log(ms(20));
+    runtime().block_on(async {
+        let router = connect(stage).await;
+        let guards = doomed(stage, &router, 1).await;
+        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        guards[0].lost().await;
+        let _next = router.acquire("free").await.unwrap();
+        assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
     });
 }
 

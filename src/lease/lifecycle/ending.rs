@@ -245,7 +245,8 @@ impl Signal {
     /// exit at once. A blocking call waits before it returns.
     pub(super) fn await_warning(self: &Arc<Self>, loss: Loss) {
         if is_reported(loss) {
-            log_queue::add_own(self.warning.get().copied().unwrap_or(0));
+            // A warning that has yet to be queued can be at any position.
+            log_queue::add_own(self.warning.get().copied().unwrap_or(u64::MAX));
             let _ = LAST_LOSS.try_with(|it| it.0.set(Some(Arc::clone(self))));
         }
     }
