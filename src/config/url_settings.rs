@@ -108,6 +108,8 @@ impl UrlSettings {
             .values
             .insert(name.into(), value)
             .is_some_and(|before| parsed(before) != own)
+            // Such lists work with earlier releases, and either value is safe.
+            && name != "shared_leases"
         {
             return Err(format!(
                 "contradicts an earlier {name}: it is one setting for the whole list"

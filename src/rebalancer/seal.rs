@@ -14,10 +14,12 @@ use super::{Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
 use crate::cluster::control::fan_out::send_all;
 use crate::cluster::control::snapshot::ClusterSnapshot;
+use crate::cluster::control::timers;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::error::{Cause, Error, NodeCause};
 use crate::lease::resume::resume_on_drop;
 use crate::proto::backoff::Backoff;
+use crate::proto::membership::failover::{Delay, forget_failures};
 use crate::proto::membership::identity::names_redis_cluster;
 use crate::proto::membership::seal_gate::{
     AnswerWatch, MemberReport, SealBlocker, SealRound, SealStep, blocks_keys, can_readmit,
@@ -156,6 +158,7 @@ impl Rebalancer {
             let mut reports = reports(view_nodes.handles(), &snapshot).await;
             update_watch(&mut watch, view, &names, &mut reports);
             let (proposer, away) = (random::unique_id(), keys_away(&view_nodes, &names));
+            end_rate_limits(&view_nodes, &snapshot).await;
             let blockers =
                 match next_seal_step(view, &targets, &reports, Ballot { round, proposer }) {
                     SealStep::Done(age) => return Ok(self.sealed(view, &targets, &snapshot, age)),
@@ -304,6 +307,17 @@ fn keys_away(nodes: &ViewNodes, targets: &BTreeSet<String>) -> Vec<(String, Seal
     let others = moves.filter(|it| !targets.contains(&it.name));
     let left = |ends_at: Instant| SealBlocker::Settling(ends_at.saturating_since(clock::now()));
     others.map(|it| (it.name, left(it.ends_at))).collect()
+}
+
+/// Lets the members return that K7 keeps out. The seal waits for them, and an operator has asked for it.
+async fn end_rate_limits(nodes: &ViewNodes, snapshot: &ClusterSnapshot) {
+    let mut moves = nodes.pending_moves();
+    moves.retain(|it| it.delay == Some(Delay::RateLimit) && nodes.view.out().contains(&it.name));
+    if !moves.is_empty() {
+        let update = forget_failures(moves.iter().map(|it| &it.name));
+        timers::ask(&nodes.view, snapshot, Some(update)).await;
+        nodes.refresh.wake();
+    }
 }
 
 /// Returns `named` plus the nodes that would stop with them, as hash slots of the same server.

@@ -87,6 +87,8 @@ pub struct Inspector<'a> {
     server: &'a Server,
     exchange: Option<Exchange<'a>>,
     includes_foreign: bool,
+    /// Whether the user was denied a write. Further probes would only fill the server's log of denials.
+    is_read_only: bool,
 }
 
 impl Inspector<'_> {
@@ -424,9 +426,15 @@ impl Inspector<'_> {
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
     pub async fn refusal(&mut self) -> Result<Option<NodeError>, NodeError> {
+        if self.is_read_only {
+            return Ok(None);
+        }
         let key = self.server.state("probe");
-        self.with(async |exchange| exchange.write_refusal(&key).await)
-            .await
+        let probed = self
+            .with(async |exchange| exchange.probe_write(&key).await)
+            .await?;
+        self.is_read_only = probed.is_none();
+        Ok(probed.flatten())
     }
 
     /// Returns the error if the user may not lock keys with the configured prefix. Writes nothing.

@@ -124,6 +124,30 @@ fn an_open_page_agrees_with_status_while_a_server_fills_up_and_recovers() {
 }
 
 #[test]
+fn the_page_of_a_user_who_may_not_lock_notices_a_full_server() {
+    let rights = [
+        "--user",
+        "monitor",
+        "on",
+        "nopass",
+        "~ringlock!*",
+        "&*",
+        "+@all",
+    ];
+    let (server, port) = RedisServer::start_on_tcp(&rights);
+    let testbed = Testbed::from_servers(vec![server], 1);
+    testbed.configure(&[format!("redis://127.0.0.1:{port}")], 1, "");
+    testbed.init();
+    testbed.amend("redis://", "redis://monitor@");
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    assert_eq!(site.status()["nodes"][0]["state"], "serving");
+    crate::support::servers::run(&testbed.servers[0], &["CONFIG", "SET", "maxmemory", "1"]);
+    until("it notices", || {
+        site.status()["nodes"][0]["state"] == "refusing"
+    });
+}
+
+#[test]
 fn the_page_shows_the_cluster_and_no_secret() {
     let (server, port) = RedisServer::start_on_tcp(&["--requirepass", "s3cret"]);
     let mut testbed = Testbed::from_servers(vec![server], 1);

@@ -287,6 +287,27 @@ fn the_waits_between_two_restarts_last_until_the_keys_are_home() {
     }
 }
 
+#[test]
+fn a_seal_does_not_wait_out_the_rate_limit_of_another_node() {
+    let testbed = start(3, SHORT);
+    let router = connect(&testbed);
+    let is_out = || &*router.route(KEY).unwrap().owner != "c";
+    for _ in 0..3 {
+        wait_until(TIMEOUT, "the node is in", || {
+            !is_out() && document(&testbed)["joint"].is_null()
+        });
+        testbed.servers[2].freeze();
+        wait_until(TIMEOUT, "the node is out", || {
+            is_out() && document(&testbed)["joint"].is_null()
+        });
+        testbed.servers[2].thaw();
+    }
+    wait_until(TIMEOUT, "its return is delayed", || {
+        status(&testbed)["nodes"][2]["ready_in_ms"].as_u64() > Some(600_000)
+    });
+    succeed(&testbed, "ringlock seal b --timeout 1m");
+}
+
 /// The settings that the guide gives for a short pause.
 #[test]
 fn a_sealed_restart_keeps_its_leases() {

@@ -49,17 +49,17 @@ impl<'a> Monitor<'a> {
     /// if the view has changed, because the cluster may then have different servers.
     pub(crate) async fn refresh(&mut self, next: Instant) -> bool {
         self.reconnect(next).await;
-        // A user who may only read would fill the servers' logs of denials.
+        // A user who may not lock would fill the servers' logs of denials.
         let mut all = self.snapshot.server_reports.iter().flat_map(|it| &it.seen);
-        let may_write = all.any(|it| it.lock_denial.is_none());
-        let checks_rights = may_write && self.rights_checked_at.elapsed() >= RIGHTS_INTERVAL;
+        let may_lock = all.any(|it| it.lock_denial.is_none());
+        let checks_rights = may_lock && self.rights_checked_at.elapsed() >= RIGHTS_INTERVAL;
         if checks_rights {
             self.rights_checked_at = Instant::now();
         }
         let reports = std::mem::take(&mut self.snapshot.server_reports).into_iter();
         self.snapshot.server_reports = join_all(reports.map(async |mut report| {
             if let Ok(seen) = report.seen {
-                report.seen = seen.refreshed(may_write, checks_rights).await;
+                report.seen = seen.refreshed(checks_rights).await;
             }
             report
         }))
@@ -94,11 +94,9 @@ impl<'a> Monitor<'a> {
 
 impl Inspection<'_> {
     /// Polls the server again.
-    async fn refreshed(self, may_write: bool, checks_rights: bool) -> Result<Self, NodeError> {
+    async fn refreshed(self, checks_rights: bool) -> Result<Self, NodeError> {
         let mut seen = read_state(self.inspector).await?;
-        if may_write {
-            seen.refusal = seen.inspector.refusal().await?;
-        }
+        seen.refusal = seen.inspector.refusal().await?;
         seen.lock_denial = if checks_rights {
             seen.inspector.lock_denial().await?
         } else {

@@ -81,7 +81,8 @@ pub(crate) async fn connect(
     let verified_at = clock::now();
     let (has_pushes, identity) = match exchange.identify_with_pushes().await {
         Ok(identified) => identified,
-        Err(error) => return Err(explain_hang_up(error, address, attempt).await),
+        // Boxed, because a node's task would keep room for this second connection for good.
+        Err(error) => return Err(Box::pin(explain_hang_up(error, address, attempt)).await),
     };
     check_server(address, &identity, options.on_data_loss, setting)?;
     let mut dialect = Dialect {
@@ -369,10 +370,20 @@ impl Exchange<'_> {
         &mut self,
         key: &[u8],
     ) -> Result<Option<NodeError>, NodeError> {
+        Ok(self.probe_write(key).await?.flatten())
+    }
+
+    /// Like [`Self::write_refusal`], but returns `None` if the user may not write `key`.
+    pub(crate) async fn probe_write(
+        &mut self,
+        key: &[u8],
+    ) -> Result<Option<Option<NodeError>>, NodeError> {
         let write: [&[u8]; 6] = [b"SET", key, b"", b"XX", b"PX", b"1"];
         let answer = self.ask(|out| command(out, &write), 1).await?;
-        let refusal = ErrorReply::first(&answer).filter(|error| !error.is_denial());
-        Ok(refusal.map(|error| error.explain()))
+        Ok(match ErrorReply::first(&answer) {
+            Some(error) if error.is_denial() => None,
+            refusal => Some(refusal.map(|error| error.explain())),
+        })
     }
 
     /// Runs the commands that a node needs on three scratch keys, deletes them, and returns the first

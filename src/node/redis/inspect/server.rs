@@ -172,6 +172,7 @@ impl Server {
         Ok(Inspector {
             server: self,
             includes_foreign: false,
+            is_read_only: false,
             exchange: Some(opened.unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))?),
         })
     }
