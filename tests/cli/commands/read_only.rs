@@ -167,6 +167,12 @@ fn status_reports_each_nodes_state() {
         (&Value::Null, &"absent".into())
     );
     testbed.init();
+    // The key of a shared identity check outlives `init` by a moment.
+    for server in &testbed.servers {
+        until("only the stored keys are left", || {
+            redis::cmd("DBSIZE").query(&mut server.client()) == Ok(3)
+        });
+    }
     let (human, json) = testbed.both(&["status"], 0);
     assert!(
         human.contains("serving") && human.contains("noeviction"),
