@@ -191,7 +191,6 @@ pub(crate) fn resembles_setting(name: &str) -> bool {
     own.chain(&["prefix"]).any(|it| plain(it) == plain(name))
 }
 
-#[doc(hidden)]
 /// Returns `topology` with the value that `source` has for the URL setting `name`, if a cluster stores it.
 fn copy_setting(name: &str, source: &Topology, mut topology: Topology) -> Topology {
     match name {
@@ -206,6 +205,7 @@ fn copy_setting(name: &str, source: &Topology, mut topology: Topology) -> Topolo
     topology
 }
 
+#[doc(hidden)]
 impl Config {
     /// Returns what is wrong with the settings in the URLs for the `served` topology, with remedies.
     pub fn url_setting_problems(&self, served: &Topology) -> Vec<(String, &'static str)> {
@@ -290,7 +290,6 @@ impl Config {
 
     /// Like [`Self::with_url_settings`]. A setting that differs `after` a change, and that the URLs lack,
     /// has its default.
-    #[doc(hidden)]
     pub fn with_url_settings_or_defaults(&self, before: Topology, after: &Topology) -> Topology {
         let (defaults, mut topology) = (Self::default().layout(), before);
         for name in [

@@ -17,8 +17,7 @@ use clap::Args;
 use ringlock::node::redis::inspect::Server;
 use ringlock::{Config, ConfigError, NodeError, NodeErrorKind};
 
-use crate::checklist::stable_name;
-use crate::checklist::{CheckStatus, Report};
+use crate::checklist::{CheckStatus, Report, stable_name};
 use crate::cluster::{Cluster, ClusterSnapshot};
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::init_policy;
