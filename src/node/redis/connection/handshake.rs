@@ -288,7 +288,7 @@ impl<'a> Exchange<'a> {
     async fn survey(&mut self, dialect: &Dialect, namespace: &str) -> Result<Survey, NodeError> {
         let key = format!("{namespace}!probe").into_bytes();
         let write = |out: &mut Vec<u8>| {
-            // This script is tiny. Loading it refuses a user who may not load scripts now, rather
+            // This script is short. Loading it refuses a user who may not load scripts now, rather
             // than after the server's next restart.
             Script::Status.load(out);
             command(out, &[b"EVALSHA", BUNDLE.probe_sha.as_bytes(), b"1", &key]);
