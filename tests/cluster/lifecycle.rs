@@ -406,7 +406,7 @@ async fn a_newer_view_is_followed_and_a_lower_never() {
         for replicas in [1, 3] {
             let cluster = Cluster::start(arm, 3);
             let router = short(cluster.builder()).replicas(replicas);
-            let router = router.connect().await.unwrap();
+            let (runtime, router) = RouterRuntime::connect(router).await;
             let first = router.try_acquire(KEY).await.unwrap().fence();
             let old = next_view(&cluster, first.epoch() + 1).await;
             let new = next_view(&cluster, first.epoch() + 6).await;
@@ -427,7 +427,9 @@ async fn a_newer_view_is_followed_and_a_lower_never() {
             let highest = guard.fence();
             guard.release().await.unwrap();
 
-            // As if an old backup had been restored on every node.
+            // As if an old backup had been restored on every node. A running router would begin
+            // to repair the nodes between these steps.
+            let pause = runtime.pause().await;
             for node in &cluster.nodes {
                 node::quarantine_as(&*node::direct(node), "from a backup").await;
             }
@@ -436,6 +438,7 @@ async fn a_newer_view_is_followed_and_a_lower_never() {
                 let adopted = adopt(node, &lower, &"from a backup".into()).await;
                 assert_eq!(adopted, Reply::Done);
             }
+            drop(pause);
             let guard = granted(&router, KEY).await;
             assert!(guard.fence() > highest, "{arm:?}: {:?}", guard.fence());
             assert!(guard.fence().epoch() > new.id().epoch, "{arm:?}");
