@@ -121,6 +121,15 @@ async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
         .exec(&mut process)
         .unwrap();
     let () = server.client().zadd(&queue, head, 1).unwrap();
+    // A router that does not know of the queue takes a permit and gives it back. It may see that
+    // permit as held, queue up, and evict this head. So it learns of the queue first.
+    let all = first.try_acquire().weight(3).await.unwrap();
+    let blocked = tokio::spawn(first.acquire().into_future());
+    eventually(TEST_TIMEOUT, "a call queues", || queued() == 2).await;
+    blocked.abort();
+    eventually(TEST_TIMEOUT, "it leaves", || queued() == 1).await;
+    all.release().await.unwrap();
+
     let _spare = first.acquire().await.unwrap();
     assert_eq!(queued(), 1, "the head keeps its place");
     let _out_of_turn = first.try_acquire().await.unwrap();
