@@ -5,7 +5,7 @@
 //! of such callers run on one of ringlock's threads.
 //!
 //! A single-threaded runtime keeps its timers, in order with the application's. With in-memory nodes, a thread
-//! stands by in case that runtime is blocked, as when a test joins threads that use its handle.
+//! stands by for a caller that only uses the runtime's handle, because a test may block the runtime to join it.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use futures_util::future::{FutureExt, OptionFuture};
-use tokio::runtime::{Handle, Id, RuntimeFlavor};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Sleep;
 
-use crate::clock::paused;
+use crate::clock::{paused, scheduler};
 
 /// How long a single-threaded runtime gets to fire a timer that is due.
 pub(crate) const STANDBY_DELAY: Duration = Duration::from_millis(10);
@@ -44,21 +44,13 @@ fn find_thread() -> Option<Arc<dyn TimerThread>> {
     running.min_by_key(Arc::strong_count)
 }
 
-fn is_own_thread(runtime: Id) -> bool {
-    let threads = THREADS.load();
-    let mut running = threads
-        .iter()
-        .flat_map(|it| it.iter().filter_map(Weak::upgrade));
-    running.any(|it| it.runtime().is_some_and(|it| it.id() == runtime))
-}
-
 /// Returns the thread that stands by for `runtime`, if it needs one.
 pub(crate) fn standby_for(runtime: &Handle) -> Option<Arc<dyn TimerThread>> {
     let is_needed = runtime.runtime_flavor() == RuntimeFlavor::CurrentThread
         // A task runs only while its runtime does.
         && tokio::task::try_id().is_none()
         && paused::has_memory_nodes_in_real_time()
-        && !is_own_thread(runtime.id());
+        && !scheduler::is_running();
     is_needed.then(find_thread).flatten()
 }
 

@@ -113,10 +113,7 @@ impl Executor {
     }
 
     pub(crate) fn runtime(&self) -> &Handle {
-        match &self.host {
-            Host::Pool(thread) | Host::Thread(thread) => &thread.runtime,
-            Host::Application(runtime) | Host::Borrowed(runtime, _) => runtime,
-        }
+        self.host.runtime()
     }
 
     /// Spawns `work`.
@@ -129,8 +126,11 @@ impl Executor {
 
     /// Returns a place for work that callers wait for, if they must be able to run it themselves.
     pub(crate) fn shared_work(&self) -> Option<Arc<SharedWork>> {
-        let applies = self.is_embedded && matches!(self.host, Host::Pool(_) | Host::Borrowed(..));
-        applies.then(Arc::default)
+        let runtime = match &self.host {
+            Host::Borrowed(runtime, _) if self.is_embedded => runtime.id(),
+            _ => self.caller_runtime()?.id(),
+        };
+        Some(Arc::new(SharedWork::new(runtime)))
     }
 
     /// Spawns `work` that callers wait for. If it runs on a single-threaded runtime of the application, it
@@ -140,15 +140,14 @@ impl Executor {
         shared: Option<Arc<SharedWork>>,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
-        let mut executor = self.clone();
-        if let (Host::Pool(thread), Some(runtime)) = (&self.host, self.caller_runtime()) {
-            executor.host = Host::Borrowed(runtime, Arc::clone(thread));
-        }
-        match (&executor.host, shared) {
-            (Host::Borrowed(..), Some(shared)) => {
-                executor.spawn(shared.start(self.application.attach(work)));
-            }
-            _ => self.spawn(work),
+        let host = match (&self.host, self.caller_runtime()) {
+            (Host::Pool(thread), Some(runtime)) => Host::Borrowed(runtime, Arc::clone(thread)),
+            (host, _) => host.clone(),
+        };
+        let work = self.application.attach(work);
+        match (&host, shared) {
+            (Host::Borrowed(..), Some(shared)) => host.spawn(Box::pin(shared.start(work))),
+            _ => host.spawn(work),
         }
     }
 
@@ -177,9 +176,22 @@ impl Executor {
 
     /// Not generic, because a task takes much code for each type.
     fn spawn_boxed(&self, work: BoxFuture<'static, ()>) {
+        self.host.spawn(self.application.attach(work));
+    }
+}
+
+impl Host {
+    fn runtime(&self) -> &Handle {
+        match self {
+            Self::Pool(thread) | Self::Thread(thread) => &thread.runtime,
+            Self::Application(runtime) | Self::Borrowed(runtime, _) => runtime,
+        }
+    }
+
+    fn spawn(&self, work: BoxFuture<'static, ()>) {
         self.runtime().spawn(Task {
-            work: Some(self.application.attach(work)),
-            host: self.host.clone(),
+            work: Some(work),
+            host: self.clone(),
             origin: ProcessOrigin::current(),
         });
     }

@@ -14,12 +14,15 @@ use std::task::{Context, Poll, Wake, Waker};
 use futures_util::future::BoxFuture;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, Id};
 use tokio::task::coop;
 
+use crate::clock::scheduler;
+
 /// A future with one task and any number of helpers. It is empty unless the executor has shared the work.
-#[derive(Default)]
 pub(crate) struct SharedWork {
+    /// The runtime of the task.
+    runtime: Id,
     work: Mutex<Option<BoxFuture<'static, ()>>>,
     pollers: Arc<Pollers>,
 }
@@ -57,6 +60,14 @@ impl Pollers {
 }
 
 impl SharedWork {
+    pub(super) fn new(runtime: Id) -> Self {
+        Self {
+            runtime,
+            work: Mutex::default(),
+            pollers: Arc::default(),
+        }
+    }
+
     /// Shares `work`, and returns its task.
     pub(super) fn start(
         self: Arc<Self>,
@@ -119,6 +130,7 @@ pub(crate) fn help<F: Future + Unpin>(work: Option<&SharedWork>, wait: F) -> Hel
     Helper {
         work,
         place: None,
+        defers_to_task: false,
         wait,
     }
 }
@@ -127,10 +139,18 @@ pub(crate) fn help<F: Future + Unpin>(work: Option<&SharedWork>, wait: F) -> Hel
 pub(crate) struct Helper<'a, F> {
     work: Option<&'a SharedWork>,
     place: Option<u64>,
+    defers_to_task: bool,
     wait: F,
 }
 
 impl<F> Helper<'_, F> {
+    /// Leaves the work to its task while this thread is running that task's runtime. Help would only cost
+    /// CPU time, and split the batches in which the task serves its callers.
+    pub(crate) fn unless_running(mut self) -> Self {
+        self.defers_to_task = true;
+        self
+    }
+
     /// Makes this the helper that is woken, or without a `waker` removes it.
     fn register(&mut self, work: &SharedWork, waker: Option<&Waker>) {
         let mut helpers = work.pollers.helpers.lock();
@@ -153,9 +173,12 @@ impl<F: Future + Unpin> Future for Helper<'_, F> {
         // The work has timers, which need a runtime.
         if let Some(work) = self.work
             && polled.is_pending()
-            && Handle::try_current().is_ok()
+            && let Ok(runtime) = Handle::try_current().map(|it| it.id())
         {
             let is_new = self.place.is_none();
+            if is_new && self.defers_to_task && runtime == work.runtime && scheduler::is_running() {
+                return polled;
+            }
             self.register(work, Some(context.waker()));
             if is_new {
                 // The task gets its chance first, because it serves the callers in batches.
@@ -172,7 +195,9 @@ impl<F: Future + Unpin> Future for Helper<'_, F> {
 
 impl<F> Drop for Helper<'_, F> {
     fn drop(&mut self) {
-        if let Some(work) = self.work {
+        if let Some(work) = self.work
+            && self.place.is_some()
+        {
             self.register(work, None);
             work.notify_if_due();
         }

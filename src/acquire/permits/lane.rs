@@ -366,7 +366,7 @@ impl Caller<'_> {
     pub(super) async fn wait(mut self, attempts: &mut u32) -> Result<Option<Vec<Guard>>, Error> {
         let limits = self.call.limits;
         let _waiting = self.call.each.leases.counters().waiting.enter();
-        let mut result = help(self.lane.dispatcher.as_deref(), &mut self.done);
+        let mut result = help(self.lane.dispatcher.as_deref(), &mut self.done).unless_running();
         let mut done = clock::within(limits.deadline, &mut result).await;
         // However short its wait is, a call gets the time for one reply.
         if done.is_none() && (self.lane.obstacle().is_none() || self.lane.state.lock().batches > 0)

@@ -1,5 +1,7 @@
 //! Calls to in-memory nodes finish although a test blocks its single-threaded runtime.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::mpsc;
 use std::thread;
 
@@ -92,5 +94,29 @@ fn a_slow_node_answers() {
         let router = runtime.block_on(connect).unwrap();
         node.set_delay(ms(2));
         runtime.block_on(async { drop(router.acquire(KEY).await.unwrap()) });
+    });
+}
+
+/// Helping a runtime that is not blocked would only cost CPU time.
+#[test]
+fn a_waiter_on_a_running_runtime_is_woken_only_for_its_permit() {
+    single_threaded().block_on(async {
+        let router = builder().connect().await.unwrap();
+        let first = router.permits(KEY).acquire().await.unwrap();
+        let call = router.permits(KEY).acquire().wait(TEST_TIMEOUT);
+        let waiter = tokio::spawn(async {
+            let (mut call, mut polls) = (pin!(call.into_future()), 0);
+            let counted = poll_fn(|context| {
+                polls += 1;
+                call.as_mut().poll(context)
+            });
+            drop(counted.await.unwrap());
+            polls
+        });
+        while router.stats().waiting == 0 {
+            tokio::task::yield_now().await;
+        }
+        drop(first);
+        assert_eq!(waiter.await.unwrap(), 2);
     });
 }
