@@ -48,7 +48,9 @@ impl Key {
     /// Like [`Self::permit`], for a request under a view in which the semaphore has `limit` permits.
     #[must_use]
     pub fn permit_among(&self, permit: Permit, limit: u16) -> Self {
-        let mut name = self.permit_prefix();
+        let mut name = Vec::with_capacity(self.route().len() + "#1023".len());
+        name.extend_from_slice(self.route());
+        name.push(PERMIT_SEPARATOR);
         match permit {
             Permit::Number(number) => name.extend_from_slice(number.to_string().as_bytes()),
             Permit::Any => name.push(b'*'),
