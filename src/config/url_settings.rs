@@ -10,6 +10,10 @@ use crate::config::{Config, OnDataLoss, RouterConfig, expand_variables, parse_du
 use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::topology::Topology;
 
+/// The one setting whose mistakes neither stop a process nor reach the terminal. Only a read lock depends on
+/// it, and that fails with the remedy.
+const SHARED_LEASES: &str = "shared_leases";
+
 /// The settings that a URL can have, besides the [`TIMES`].
 const SETTINGS: [&str; 6] = [
     "init",
@@ -17,7 +21,7 @@ const SETTINGS: [&str; 6] = [
     "failover",
     "key_prefix",
     "on_data_loss",
-    "shared_leases",
+    SHARED_LEASES,
 ];
 
 /// The times that a URL can have. The range of each depends only on earlier ones.
@@ -39,8 +43,26 @@ const COMMON_NAMES: [&str; 3] = ["ttl", "wait", "connect_timeout"];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UrlSettings {
     values: BTreeMap<String, Value>,
-    /// The reason for each setting that is not used.
-    ignored: Vec<String>,
+    /// Each setting that is not used, with the reason.
+    ignored: Vec<(String, String)>,
+}
+
+/// What is wrong with a setting in the URLs.
+pub(crate) struct UrlProblem {
+    pub(crate) text: String,
+    pub(crate) remedy: &'static str,
+    /// Whether a process without a log prints it.
+    pub(crate) is_notice: bool,
+}
+
+impl UrlProblem {
+    fn new(setting: &str, text: String, remedy: &'static str) -> Self {
+        Self {
+            text,
+            remedy,
+            is_notice: setting != SHARED_LEASES,
+        }
+    }
 }
 
 impl UrlSettings {
@@ -94,7 +116,7 @@ impl UrlSettings {
             .map_err(|error| invalid(error.to_string()))?;
         let value = match (name, text.parse::<u64>(), text.parse::<bool>()) {
             ("replicas", Ok(number), _) => Value::from(number),
-            ("failover" | "shared_leases", _, Ok(is_on)) => Value::from(is_on),
+            ("failover" | SHARED_LEASES, _, Ok(is_on)) => Value::from(is_on),
             _ => Value::from(text),
         };
         let parsed = |value| parse(&BTreeMap::from([(name.into(), value)]));
@@ -108,8 +130,7 @@ impl UrlSettings {
             .values
             .insert(name.into(), value)
             .is_some_and(|before| parsed(before) != own)
-            // Such lists work with earlier releases, and either value is safe.
-            && name != "shared_leases"
+            && name != SHARED_LEASES
         {
             return Err(format!(
                 "contradicts an earlier {name}: it is one setting for the whole list"
@@ -138,8 +159,7 @@ impl UrlSettings {
                 Ok(candidate) => *config = candidate,
                 Err(problem) => {
                     self.values.remove(&name);
-                    self.ignored
-                        .push(format!("the URL's {name} is ignored ({problem})"));
+                    self.ignored.push((name, problem));
                 }
             }
         }
@@ -166,7 +186,7 @@ impl UrlSettings {
 /// Returns true if an invalid value of the setting only causes a warning. URLs with one work with earlier
 /// releases, and the defaults are safe.
 fn may_be_invalid(name: &str) -> bool {
-    TIMES.contains(&name) || name == "shared_leases"
+    TIMES.contains(&name) || name == SHARED_LEASES
 }
 
 /// Parses settings like the `[router]` section of a file.
@@ -187,7 +207,7 @@ pub(crate) fn resembles_setting(name: &str) -> bool {
     let own = SETTINGS
         .iter()
         .chain(&TIMES)
-        .filter(|it| !COMMON_NAMES.contains(it));
+        .filter(|it| !COMMON_NAMES.contains(it) && **it != SHARED_LEASES);
     own.chain(&["prefix"]).any(|it| plain(it) == plain(name))
 }
 
@@ -196,7 +216,7 @@ fn copy_setting(name: &str, source: &Topology, mut topology: Topology) -> Topolo
     match name {
         "replicas" => topology.replicas = source.replicas,
         "failover" => topology = topology.with_failover(source.failover()),
-        "shared_leases" => topology.shared_leases |= source.shared_leases,
+        SHARED_LEASES => topology.shared_leases |= source.shared_leases,
         "max_ttl" => topology.max_ttl_ms = source.max_ttl_ms,
         "view_lease" => topology.view_lease_ms = source.view_lease_ms,
         "on_data_loss" => topology = topology.with_on_data_loss(source.on_data_loss()),
@@ -209,6 +229,11 @@ fn copy_setting(name: &str, source: &Topology, mut topology: Topology) -> Topolo
 impl Config {
     /// Returns what is wrong with the settings in the URLs for the `served` topology, with remedies.
     pub fn url_setting_problems(&self, served: &Topology) -> Vec<(String, &'static str)> {
+        let problems = self.url_problems(served).into_iter();
+        problems.map(|it| (it.text, it.remedy)).collect()
+    }
+
+    pub(crate) fn url_problems(&self, served: &Topology) -> Vec<UrlProblem> {
         const REMEDY: &str = "correct the setting, or change the cluster with `ringlock plan`";
         let Some(settings) = &self.url_settings else {
             return Vec::new();
@@ -223,13 +248,10 @@ impl Config {
         let replicas = settings.replicas().map(|it| it.to_string());
         let failover = settings.values.get("failover").map(Value::to_string);
         // A cluster that allows more than the URL asks for is no problem.
-        let shared = settings
-            .values
-            .get("shared_leases")
-            .filter(|it| **it == true);
+        let shared = settings.values.get(SHARED_LEASES).filter(|it| **it == true);
         let pairs = [
             (
-                "shared_leases",
+                SHARED_LEASES,
                 shared.map(Value::to_string),
                 served.shared_leases.to_string(),
                 "call Router::ensure_shared_leases, or use `ringlock plan shared-leases on`",
@@ -257,20 +279,19 @@ impl Config {
             if name == "key_prefix" {
                 problem += &format!(", so clients that lock under {own} are not excluded");
             }
-            Some((problem, remedy))
+            Some(UrlProblem::new(name, problem, remedy))
         });
-        let invalid = settings
-            .ignored
-            .iter()
-            .map(|it| (it.clone(), "correct or remove it"));
-        let skips_wait = (settings.text("init").is_some() && self.router.init == crate::Init::Now)
-            .then(|| {
-                (
-                    "with init=now, a key can have two holders after a server has restarted empty"
-                        .into(),
-                    "remove it from the URL, now that the cluster exists",
-                )
-            });
+        let invalid = settings.ignored.iter().map(|(name, reason)| {
+            let problem = format!("the URL's {name} is ignored ({reason})");
+            UrlProblem::new(name, problem, "correct or remove it")
+        });
+        let skips_wait = settings.text("init").is_some() && self.router.init == crate::Init::Now;
+        let skips_wait = skips_wait.then(|| {
+            let problem =
+                "with init=now, a key can have two holders after a server has restarted empty";
+            let remedy = "remove it from the URL, now that the cluster exists";
+            UrlProblem::new("init", problem.into(), remedy)
+        });
         overridden.chain(invalid).chain(skips_wait).collect()
     }
 

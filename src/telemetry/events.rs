@@ -8,6 +8,7 @@ use std::time::Duration;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, enabled, field};
 
+use crate::config::url_settings::UrlProblem;
 #[cfg(feature = "redis")]
 use crate::config::{node_url::may_concern_safety, url_settings::resembles_setting};
 use crate::error::{Error, Loss, NodeCause, whole_millis};
@@ -361,9 +362,12 @@ pub(crate) fn mismatch(view: ViewId, differences: &str) {
 }
 
 /// A setting in a URL has no effect, or should be removed.
-pub(crate) fn url_setting_problem(view: ViewId, problem: &str, remedy: &str) {
-    emit!(WARN, VIEW, event = "url_setting_problem", %view, "{problem}: {remedy}");
-    notice!("warning: {problem}: {remedy}");
+pub(crate) fn url_setting_problem(view: ViewId, problem: &UrlProblem) {
+    let UrlProblem { text, remedy, .. } = problem;
+    emit!(WARN, VIEW, event = "url_setting_problem", %view, "{text}: {remedy}");
+    if problem.is_notice {
+        notice!("warning: {text}: {remedy}");
+    }
 }
 
 /// The key prefix is empty, but the layout does not exclude other lock clients.

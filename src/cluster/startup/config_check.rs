@@ -43,8 +43,8 @@ pub(crate) fn report(
 ) {
     let (seeds, prefix) = (registry.seeds(), registry.key_prefix());
     let target = view.target();
-    for (problem, remedy) in config.url_setting_problems(target) {
-        events::url_setting_problem(view.id(), &problem, remedy);
+    for problem in config.url_problems(target) {
+        events::url_setting_problem(view.id(), &problem);
     }
     if prefix.is_empty()
         && let Some((problem, remedy)) = Config::key_sharing_problem(target)

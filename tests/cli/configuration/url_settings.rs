@@ -70,6 +70,23 @@ fn a_setting_in_the_url_of_a_file_gets_a_warning() {
     assert!(run.stderr.contains("under [router]"), "{run:?}");
 }
 
+/// Cron mails whatever a job prints.
+#[test]
+fn shared_leases_that_do_not_apply_concern_only_read_locks() {
+    let (testbed, url) = server();
+    testbed.both(&["--nodes", &url, "init", "--now"], 0);
+    for query in ["shared_leases=true", "shared_leases=yes", "sharedLeases=1"] {
+        let url = format!("{url}?{query}");
+        let run = try_job(&testbed, &url);
+        assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
+        let run = testbed.run(&["--nodes", &url, "exec", "--shared", "doc", "--", "true"]);
+        assert!(run.stderr.contains("plan shared-leases on"), "{run:?}");
+        let doctor = testbed.run(&["--nodes", &url, "doctor"]).stdout;
+        let (name, _) = query.split_once('=').unwrap();
+        assert!(doctor.contains(name), "{doctor}");
+    }
+}
+
 #[test]
 fn the_advice_at_a_first_start_works_as_printed() {
     let (testbed, url) = server();
