@@ -7,7 +7,7 @@
 //! Yielding would do too, but a ready result, such as the loss of a lease, must not be held back.
 //!
 //! A caller that is not one of several workers is typically `main` or a test. It may exit, or check
-//! its telemetry, right after the call. So it first waits for the call's events, and reports the metrics.
+//! its telemetry, right after the call. So it first waits for the log, and reports the metrics.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -35,7 +35,8 @@ fn prepare_thread(may_wait: bool) {
         THREAD.with(|it| (it.has_overtaken.take(), it.waking_task.take()));
     // An urgent result leaves its events to the thread's next call.
     let event = if may_wait { log_queue::take_own() } else { 0 };
-    if !(has_overtaken || waking_task.is_some() || event > 0 || handles::has_pending()) {
+    let has_telemetry = event > 0 || log_queue::awaits_others() || handles::has_pending();
+    if !(has_overtaken || waking_task.is_some() || has_telemetry) {
         return;
     }
     let task = tokio::task::try_id();

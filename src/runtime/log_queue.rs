@@ -1,9 +1,11 @@
 //! The queue for the events of threads that must not block. A helper writes them in order.
 //!
-//! Each event has a position in the queue, counted from 1. A call waits for its own events, so that a
-//! test finds them right after it. It never waits for long, nor for a log that is already late.
+//! Each event has a position in the queue, counted from 1. A call waits for the queued events, so that a
+//! test finds them right after it. It never waits for long, nor for a log that is already late. Once the
+//! process has used up [`OTHERS_ALLOWANCE`], a call waits only for its own events.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
@@ -12,6 +14,10 @@ use crate::runtime::fork::PerProcess;
 
 /// How long a call waits for its events.
 const CALL_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// How long the calls of a process wait, in all, for events that are not their own. That is ample for tests
+/// and short jobs, and keeps a slow log from stalling a service again and again.
+const OTHERS_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// How long an exit waits for the log. If a single event takes that long, the log is stuck.
 pub(super) const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,6 +33,9 @@ const EVENT_BYTES: usize = 400;
 
 static QUEUE: PerProcess<(Mutex<Queue>, Condvar)> = PerProcess::new();
 
+/// See [`awaits_others`]. Every call reads this, so it is outside of the mutex.
+static AWAITS_OTHERS: AtomicBool = AtomicBool::new(false);
+
 thread_local! {
     /// The position of the current call's last event, or 0.
     static OWN_EVENT: Cell<u64> = const { Cell::new(0) };
@@ -41,6 +50,14 @@ struct Queue {
     dropped: u64,
     /// When the helper began its present event, and how long the one before had waited.
     progress: Option<(Instant, Duration)>,
+    waited_for_others: Duration,
+}
+
+impl Queue {
+    fn publish(&self) {
+        let awaits = self.written < self.posted && self.waited_for_others < OTHERS_ALLOWANCE;
+        AWAITS_OTHERS.store(awaits, Ordering::Release);
+    }
 }
 
 /// Adds an event with `text` bytes, unless the queue has reached `limit`. `send` passes it to the helper.
@@ -57,6 +74,7 @@ pub(crate) fn push(limit: usize, text: usize, send: impl FnOnce(u64, Written)) -
     if let WARN_LIMIT | ERROR_LIMIT = limit {
         queue.last_warning = queue.posted;
     }
+    queue.publish();
     OWN_EVENT.set(queue.posted);
     send(queue.posted, Written(now, bytes));
     true
@@ -71,6 +89,7 @@ impl Drop for Written {
         let mut queue = shared.0.lock();
         (queue.written, queue.bytes) = (queue.written + 1, queue.bytes - self.1);
         queue.progress = Some((Instant::now(), self.0.elapsed()));
+        queue.publish();
         shared.1.notify_all();
     }
 }
@@ -120,12 +139,26 @@ pub(crate) fn take_own() -> u64 {
     OWN_EVENT.take()
 }
 
-/// Waits for the event at `position`, unless the log is already late.
-pub(crate) fn wait_in_call(position: u64) {
+/// Returns true if events are queued, and calls still wait for those of others.
+#[inline]
+pub(crate) fn awaits_others() -> bool {
+    AWAITS_OTHERS.load(Ordering::Acquire)
+}
+
+/// Waits for the call's `own` event and then for those of others, unless the log is already late.
+pub(crate) fn wait_in_call(own: u64) {
     let keeps_up = || (QUEUE.get().0.lock().progress).is_some_and(|it| it.1 < CALL_TIMEOUT);
-    if position > 0 && keeps_up() {
-        let position = position.min(newest());
-        wait_for(position, CALL_TIMEOUT, Instant::now() + CALL_TIMEOUT);
+    if !((own > 0 || awaits_others()) && keeps_up()) {
+        return;
+    }
+    let (newest, deadline) = (newest(), Instant::now() + CALL_TIMEOUT);
+    wait_for(own.min(newest), CALL_TIMEOUT, deadline);
+    if awaits_others() {
+        let (shared, began) = (QUEUE.get(), Instant::now());
+        wait_for(newest, CALL_TIMEOUT, deadline);
+        let mut queue = shared.0.lock();
+        queue.waited_for_others += began.elapsed();
+        queue.publish();
     }
 }
 

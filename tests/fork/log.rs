@@ -21,6 +21,8 @@ pub(crate) const SCENES: &[(&str, Scene)] = scenes![
     a_failed_call_waits_for_the_warning_that_explains_it,
     a_shutdown_waits_for_the_queued_warnings,
     the_call_after_a_loss_waits_for_its_warning,
+    a_test_finds_an_earlier_warning_after_any_call,
+    a_log_that_stays_slow_stops_delaying_calls,
     a_call_does_not_wait_for_the_events_of_others,
     no_exit_waits_for_a_log_that_is_known_to_be_stuck,
     a_stuck_log_keeps_few_events_and_reports_the_gap,
@@ -110,6 +112,37 @@ fn the_call_after_a_loss_waits_for_its_warning(stage: &Stage) {
         guards[0].lost().await;
         let _next = router.acquire("free").await.unwrap();
         assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
+    });
+}
+
+fn a_test_finds_an_earlier_warning_after_any_call(stage: &Stage) {
+    let lines = slow_log(ms(20));
+    runtime().block_on(async {
+        let router = connect(stage).await;
+        let _doomed = doomed(stage, &router, 1).await;
+        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        let _next = router.acquire("free").await.unwrap();
+        assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
+    });
+}
+
+/// The warnings come one by one, so the log is never late.
+fn a_log_that_stays_slow_stops_delaying_calls(stage: &Stage) {
+    let lines = slow_log(ms(100));
+    runtime().block_on(async {
+        let router = connect(stage).await;
+        for warning in 0..30 {
+            let brief = router.acquire("brief").keep_alive_every(ms(20));
+            let _guard = brief.await.unwrap();
+            let mut server = redis::Client::open(&*stage.url).unwrap();
+            redis::Cmd::del("ringlock:brief").exec(&mut server).unwrap();
+            wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > warning);
+            router.with("free", async |_| ()).await.unwrap();
+            if lines.try_recv().is_err() {
+                return;
+            }
+        }
+        panic!("every call has waited for another lease's warning");
     });
 }
 
