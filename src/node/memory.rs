@@ -218,23 +218,24 @@ fn send_at(due: Instant, reply: ReplyTo, answer: Answer) {
     let Ok(runtime) = Handle::try_current() else {
         return;
     };
+    let standby = timer::standby_for(&runtime);
+    let Some(standby) = standby.as_ref().and_then(|it| it.runtime()) else {
+        runtime.spawn(async move {
+            clock::sleep_until(due).await;
+            reply.send(answer);
+        });
+        return;
+    };
     let pending = Arc::new(Mutex::new(Some((reply, answer))));
-    let send = |due| {
+    for (runtime, due) in [(&runtime, due), (standby, due + timer::STANDBY_DELAY)] {
         let pending = Arc::clone(&pending);
-        async move {
+        runtime.spawn(async move {
             clock::sleep_until(due).await;
             let unsent = pending.lock().take();
-            unsent
-                .into_iter()
-                .for_each(|(reply, answer)| reply.send(answer));
-        }
-    };
-    runtime.spawn(send(due));
-    if let Some(standby) = timer::standby_for(&runtime)
-        .as_ref()
-        .and_then(|it| it.runtime())
-    {
-        standby.spawn(send(due + timer::STANDBY_DELAY));
+            if let Some((reply, answer)) = unsent {
+                reply.send(answer);
+            }
+        });
     }
 }
 
