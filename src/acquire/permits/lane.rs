@@ -141,8 +141,7 @@ impl Semaphores {
     fn close_if(&self, lane: &Arc<Lane>, is_due: fn(&State) -> bool) -> bool {
         let mut lanes = self.lanes.lock();
         let is_due = is_due(&lane.state.lock());
-        let listed = lanes.get(&lane.id);
-        if is_due && listed.is_some_and(|it| Arc::ptr_eq(it, lane)) {
+        if is_due && lanes.get(&lane.id).is_some_and(|it| Arc::ptr_eq(it, lane)) {
             lanes.remove(&lane.id);
             shrink_if_sparse(&mut lanes);
         }
