@@ -30,6 +30,13 @@ pub(crate) const SCENES: &[(&str, Scene)] = scenes![
 
 static BEGUN: AtomicUsize = AtomicUsize::new(0);
 
+/// Returns while the log is still writing the event with this index. The pauses of `wait_until` could outlast that.
+fn await_begin_of_event(index: usize) {
+    while BEGUN.load(SeqCst) <= index {
+        std::thread::sleep(ms(1));
+    }
+}
+
 /// Installs a log that writes nothing until the returned sender is dropped.
 fn stuck_log(level: Level) -> (mpsc::Sender<()>, mpsc::Receiver<String>) {
     let ((resume, resumed), (sender, lines)) = (mpsc::channel(), mpsc::channel());
@@ -47,7 +54,7 @@ fn only_the_end_of_the_holders_thread_waits_for_the_warning_of_a_loss(stage: &St
     let (resume, _lines) = stuck_log(Level::WARN);
     let creator = runtime();
     let guards = creator.block_on(async { doomed(stage, &connect(stage).await, 1).await });
-    wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+    await_begin_of_event(0);
     let lost = guards[0].lost();
     let holder = std::thread::spawn(|| {
         assert_eq!(lost.now_or_never(), Some(Loss::Gone));
@@ -74,7 +81,7 @@ fn an_exit_waits_for_a_slow_warning(stage: &Stage) {
     runtime().block_on(async {
         let router = connect(stage).await;
         let _doomed = doomed(stage, &router, 1).await;
-        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        await_begin_of_event(0);
     });
     assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
 }
@@ -85,7 +92,7 @@ fn a_failed_call_waits_for_the_warning_that_explains_it(_: &Stage) {
     runtime().block_on(async {
         let router = builder.connect().await.unwrap();
         drop(server);
-        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        await_begin_of_event(0);
         router.try_acquire("job").await.unwrap_err();
         assert_eq!(lines.try_recv().as_deref(), Ok("lost"));
     });
@@ -97,7 +104,7 @@ fn a_shutdown_waits_for_the_queued_warnings(stage: &Stage) {
     runtime().block_on(async {
         let router = connect(stage).await;
         let _doomed = doomed(stage, &router, 1).await;
-        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        await_begin_of_event(0);
         router.shutdown().await;
         assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
     });
@@ -108,7 +115,7 @@ fn the_call_after_a_loss_waits_for_its_warning(stage: &Stage) {
     runtime().block_on(async {
         let router = connect(stage).await;
         let guards = doomed(stage, &router, 1).await;
-        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        await_begin_of_event(0);
         guards[0].lost().await;
         let _next = router.acquire("free").await.unwrap();
         assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
@@ -120,7 +127,7 @@ fn a_test_finds_an_earlier_warning_after_any_call(stage: &Stage) {
     runtime().block_on(async {
         let router = connect(stage).await;
         let _doomed = doomed(stage, &router, 1).await;
-        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        await_begin_of_event(0);
         let _next = router.acquire("free").await.unwrap();
         assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
     });
@@ -136,7 +143,7 @@ fn a_log_that_stays_slow_stops_delaying_calls(stage: &Stage) {
             let _guard = brief.await.unwrap();
             let mut server = redis::Client::open(&*stage.url).unwrap();
             redis::Cmd::del("ringlock:brief").exec(&mut server).unwrap();
-            wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > warning);
+            await_begin_of_event(warning);
             router.with("free", async |_| ()).await.unwrap();
             if lines.try_recv().is_err() {
                 return;
@@ -152,7 +159,7 @@ fn a_call_does_not_wait_for_the_events_of_others(stage: &Stage) {
     runtime().block_on(async {
         let router = connect(stage).await;
         let _doomed = doomed(stage, &router, WARNINGS).await;
-        wait_until(TEST_TIMEOUT, "it writes", || BEGUN.load(SeqCst) > 0);
+        await_begin_of_event(0);
         // If each call waited for one warning, these would outlast them all.
         for _ in 0..WARNINGS {
             router.with("free", async |_| ()).await.unwrap();
