@@ -30,9 +30,9 @@ pub(crate) const SCENES: &[(&str, Scene)] = scenes![
 
 static BEGUN: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns while the log is still writing the event with this index. The pauses of `wait_until` could outlast that.
-fn await_begin_of_event(index: usize) {
-    while BEGUN.load(SeqCst) <= index {
+/// Returns while the log is still writing its first event. The pauses of `wait_until` could outlast that.
+fn await_begin_of_event() {
+    while BEGUN.load(SeqCst) == 0 {
         std::thread::sleep(ms(1));
     }
 }
@@ -54,7 +54,7 @@ fn only_the_end_of_the_holders_thread_waits_for_the_warning_of_a_loss(stage: &St
     let (resume, _lines) = stuck_log(Level::WARN);
     let creator = runtime();
     let guards = creator.block_on(async { doomed(stage, &connect(stage).await, 1).await });
-    await_begin_of_event(0);
+    await_begin_of_event();
     let lost = guards[0].lost();
     let holder = std::thread::spawn(|| {
         assert_eq!(lost.now_or_never(), Some(Loss::Gone));
@@ -64,12 +64,12 @@ fn only_the_end_of_the_holders_thread_waits_for_the_warning_of_a_loss(stage: &St
     drop(resume);
 }
 
-/// Installs a log of warnings that takes `time` for each.
+/// Installs a log of warnings that takes `time` for each, or 100 ms for the key `slow`.
 fn slow_log(time: Duration) -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel();
     let log = log_to(Level::WARN, move |line| {
         BEGUN.fetch_add(1, SeqCst);
-        std::thread::sleep(time);
+        std::thread::sleep(if line == "lost slow" { ms(100) } else { time });
         let _ = sender.send(line);
     });
     set_global_default(log).unwrap();
@@ -81,18 +81,19 @@ fn an_exit_waits_for_a_slow_warning(stage: &Stage) {
     runtime().block_on(async {
         let router = connect(stage).await;
         let _doomed = doomed(stage, &router, 1).await;
-        await_begin_of_event(0);
+        await_begin_of_event();
     });
     assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
 }
 
-fn a_failed_call_waits_for_the_warning_that_explains_it(_: &Stage) {
+fn a_failed_call_waits_for_the_warning_that_explains_it(stage: &Stage) {
     let (lines, server) = (slow_log(ms(20)), RedisServer::start());
+    use_up_waits_for_others(stage, &lines);
     let builder = Router::builder().node("a", server.url()).init(Init::Now);
     runtime().block_on(async {
         let router = builder.connect().await.unwrap();
         drop(server);
-        await_begin_of_event(0);
+        await_begin_of_event();
         router.try_acquire("job").await.unwrap_err();
         assert_eq!(lines.try_recv().as_deref(), Ok("lost"));
     });
@@ -101,10 +102,11 @@ fn a_failed_call_waits_for_the_warning_that_explains_it(_: &Stage) {
 /// The process may exit right after it, without dropping its runtime.
 fn a_shutdown_waits_for_the_queued_warnings(stage: &Stage) {
     let lines = slow_log(ms(20));
+    use_up_waits_for_others(stage, &lines);
     runtime().block_on(async {
         let router = connect(stage).await;
         let _doomed = doomed(stage, &router, 1).await;
-        await_begin_of_event(0);
+        await_begin_of_event();
         router.shutdown().await;
         assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
     });
@@ -112,10 +114,11 @@ fn a_shutdown_waits_for_the_queued_warnings(stage: &Stage) {
 
 fn the_call_after_a_loss_waits_for_its_warning(stage: &Stage) {
     let lines = slow_log(ms(20));
+    use_up_waits_for_others(stage, &lines);
     runtime().block_on(async {
         let router = connect(stage).await;
         let guards = doomed(stage, &router, 1).await;
-        await_begin_of_event(0);
+        await_begin_of_event();
         guards[0].lost().await;
         let _next = router.acquire("free").await.unwrap();
         assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
@@ -127,26 +130,31 @@ fn a_test_finds_an_earlier_warning_after_any_call(stage: &Stage) {
     runtime().block_on(async {
         let router = connect(stage).await;
         let _doomed = doomed(stage, &router, 1).await;
-        await_begin_of_event(0);
+        await_begin_of_event();
         let _next = router.acquire("free").await.unwrap();
         assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
     });
 }
 
-/// The warnings come one by one, so the log is never late.
 fn a_log_that_stays_slow_stops_delaying_calls(stage: &Stage) {
-    let lines = slow_log(ms(100));
+    use_up_waits_for_others(stage, &slow_log(Duration::ZERO));
+}
+
+/// Makes calls beside slow warnings until one returns before its warning is written. The warnings come one by
+/// one, so the log is never late.
+fn use_up_waits_for_others(stage: &Stage, lines: &mpsc::Receiver<String>) {
     runtime().block_on(async {
         let router = connect(stage).await;
-        for warning in 0..30 {
-            let brief = router.acquire("brief").keep_alive_every(ms(20));
-            let _guard = brief.await.unwrap();
-            let mut server = redis::Client::open(&*stage.url).unwrap();
-            redis::Cmd::del("ringlock:brief").exec(&mut server).unwrap();
-            await_begin_of_event(warning);
+        let mut server = redis::Client::open(&*stage.url).unwrap();
+        for _ in 0..40 {
+            let slow = router.acquire("slow").keep_alive_every(ms(20));
+            let _guard = slow.await.unwrap();
+            redis::Cmd::del("ringlock:slow").exec(&mut server).unwrap();
+            await_begin_of_event();
             router.with("free", async |_| ()).await.unwrap();
+            BEGUN.store(0, SeqCst);
             if lines.try_recv().is_err() {
-                return;
+                return assert_eq!(lines.recv().as_deref(), Ok("lost slow"));
             }
         }
         panic!("every call has waited for another lease's warning");
@@ -159,7 +167,7 @@ fn a_call_does_not_wait_for_the_events_of_others(stage: &Stage) {
     runtime().block_on(async {
         let router = connect(stage).await;
         let _doomed = doomed(stage, &router, WARNINGS).await;
-        await_begin_of_event(0);
+        await_begin_of_event();
         // If each call waited for one warning, these would outlast them all.
         for _ in 0..WARNINGS {
             router.with("free", async |_| ()).await.unwrap();
