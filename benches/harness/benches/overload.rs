@@ -52,8 +52,8 @@ const BUSY: usize = 200;
 /// How long after the timeout an error may arrive, at the 99th percentile.
 const LATE_MARGIN: Duration = Duration::from_millis(100);
 
-/// The requests that a router can have queued inside one slow server. Its window of batches shrinks once
-/// a reply takes four times as long as a lone batch, so it reaches at most five batches of 64 requests.
+/// The requests that a router should have queued inside one slow server at most. Its window of batches
+/// shrinks once a reply takes four times as long as a lone batch, which allows five batches of 64 requests.
 const QUEUED_PER_NODE: usize = 5 * 64;
 
 /// The measurement of the recovery gives up after this time.
