@@ -13,4 +13,5 @@ pub(crate) mod sealers;
 pub(crate) mod shared_checks;
 pub(crate) mod shared_probes;
 pub(crate) mod split_votes;
+pub(crate) mod stopping_work;
 pub(crate) mod wait_queue;

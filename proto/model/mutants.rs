@@ -494,3 +494,17 @@ mod failure_detectors {
         with_only_the_proposer_finishing: OnlyProposerFinishes in DETECTORS,
     }
 }
+
+/// Mutants of work whose lease is lost.
+mod stopping_work {
+    use crate::components::stopping_work::{Mutant, STOPPING, STOPPING_AT_MAX_HOLD, is_caught};
+
+    each_is_caught! { Mutant;
+        with_a_release_at_the_loss: ReleasedAtLoss in STOPPING,
+        with_a_release_at_max_hold: ReleasedAtLoss in STOPPING_AT_MAX_HOLD,
+        with_a_release_after_a_late_reply: ReleasedByLateReply in STOPPING,
+        with_a_stop_that_counts_from_the_notice: StopCountsFromNotice in STOPPING,
+        with_too_much_time_to_stop: StopsTooLate in STOPPING,
+        with_a_key_that_outlasts_its_work: StopUnnoticed in STOPPING,
+    }
+}

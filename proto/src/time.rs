@@ -79,6 +79,12 @@ pub fn with_slew_margin(ttl: Duration) -> Duration {
     ttl.saturating_add(ttl / MAX_SLEW_DIVISOR)
 }
 
+/// Returns how long work may go on after a lease of `ttl` is lost (R6). That is half of the time by
+/// which the entries outlast the TTL, and the other half is left for the server's clock.
+pub fn stop_margin(ttl: Duration) -> Duration {
+    ttl / (2 * MAX_SLEW_DIVISOR)
+}
+
 /// Converts an entry's remaining server-side expiry to the remaining TTL, by removing the slew
 /// margin.
 #[inline]

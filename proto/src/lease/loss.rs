@@ -29,6 +29,15 @@ pub enum Loss {
     Shutdown,
 }
 
+impl Loss {
+    /// Returns true if the holder itself has ended the lease.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_voluntary(self) -> bool {
+        matches!(self, Self::Released | Self::HandedOver)
+    }
+}
+
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -1,9 +1,8 @@
-//! Keeps a key locked after its lease ends: for a minimum hold time from the grant, and for a grace
-//! period after expiry (R5).
+//! Keeps a key locked after its lease ends: for a minimum hold time from the grant, for a grace
+//! period after expiry (R5), and until the holder has stopped (R7).
 //!
-//! The TTL of the entries covers both periods, so they apply even if the process crashes. A running
-//! process releases the entries when the periods end. Neither period counts toward the lease's
-//! validity.
+//! The TTL of the entries covers these periods, so they apply even if the process crashes. A running
+//! process releases the entries when the periods end. No period counts toward the lease's validity.
 
 use std::time::Duration;
 
@@ -11,14 +10,18 @@ use crate::lease::{Loss, Ttl, TtlError};
 use crate::time::{Instant, subtract_grace, valid_until, with_slew_margin};
 
 /// The periods for which a lease's entries remain after the lease ends.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Reserve {
     /// The minimum hold time, measured from the grant.
     at_least: Duration,
     /// The grace period, measured from expiry.
     grace: Duration,
+    /// Like `grace`, but it ends when the holder has stopped, and never shortens the lease.
+    stop_time: Duration,
     /// The time at which to release the entries. Set only while they outlast the lease.
     pub(super) until: Option<Instant>,
+    /// The earlier time that replaces `until` when the holder stops. Set only until then.
+    until_if_stopped: Option<Instant>,
 }
 
 impl Reserve {
@@ -27,8 +30,22 @@ impl Reserve {
         Self {
             at_least,
             grace,
-            until: None,
+            ..Self::default()
         }
+    }
+
+    /// Gives the holder `time` to stop after a loss, as far as the cluster's maximum TTL allows.
+    #[must_use]
+    pub fn with_stop_time(mut self, time: Duration) -> Self {
+        self.stop_time = time;
+        self
+    }
+
+    /// Returns by how much the entries' TTL exceeds that of a lease of `ttl`, if the cluster's
+    /// maximum TTL is `max`.
+    pub(super) fn extra_ttl(&self, ttl: Ttl, max: Duration) -> Duration {
+        let room = max.saturating_sub(ttl.get());
+        self.grace.max(self.stop_time.min(room))
     }
 
     /// Checks that the cluster allows an entry TTL that covers this reserve and a lease of `ttl`.
@@ -46,7 +63,7 @@ impl Reserve {
     /// Returns the entry TTL for acquiring a lease of `ttl`. If the cluster's maximum TTL, `max`,
     /// was lowered after the call began, the lease is shortened.
     pub(super) fn first_ttl(&self, ttl: Ttl, max: Duration) -> Ttl {
-        let relied_upon = ttl.get().saturating_add(self.grace);
+        let relied_upon = ttl.get().saturating_add(self.extra_ttl(ttl, max));
         let whole = relied_upon.max(self.at_least).min(max);
         let entries = Ttl::new(whole, max).unwrap_or(ttl);
         // N18: an entry that already outlasts its lease by the margin for clock corrections needs
@@ -58,22 +75,16 @@ impl Reserve {
         }
     }
 
-    /// Returns the entry TTL for an extend. The initial TTL already covers the minimum hold time,
-    /// and no extend shortens an entry (N6).
-    pub(super) fn next_ttl(&self, ttl: Ttl, max: Duration) -> Ttl {
-        let whole = ttl.get().saturating_add(self.grace);
-        Ttl::new(whole.min(max), max).unwrap_or(ttl)
-    }
-
     /// Returns the expiry of a lease requested for `ttl` at `t0`, whose entries are valid until
     /// `end`.
-    pub(super) fn end_of_grant(&self, t0: Instant, ttl: Ttl, end: Instant) -> Instant {
-        subtract_grace(end, self.grace).min(valid_until(t0, ttl.get()))
-    }
-
-    /// Returns the expiry of an extended lease whose entries are valid until `end`.
-    pub(super) fn end_of_extend(&self, end: Instant) -> Instant {
-        subtract_grace(end, self.grace)
+    pub(super) fn end_of_grant(
+        &self,
+        t0: Instant,
+        ttl: Ttl,
+        max: Duration,
+        end: Instant,
+    ) -> Instant {
+        subtract_grace(end, self.extra_ttl(ttl, max)).min(valid_until(t0, ttl.get()))
     }
 
     /// Sets the release time for a lease that was granted at `granted_at` and ended at `now`
@@ -87,6 +98,34 @@ impl Reserve {
             _ => min,
         };
         self.until = (now < until).then_some(until);
+    }
+
+    /// Delays the release that [`begin`](Self::begin) has set until the holder stops, or at the
+    /// latest until `limit`.
+    pub(super) fn await_holder(&mut self, limit: Instant, now: Instant) {
+        let until = self.until.unwrap_or(now);
+        if until < limit {
+            (self.until, self.until_if_stopped) = (Some(limit), Some(until));
+        }
+    }
+
+    /// Returns true if the release waits for the holder to stop.
+    pub(super) fn awaits_holder(&self) -> bool {
+        self.until_if_stopped.is_some()
+    }
+
+    /// Records that the holder has stopped. Returns true if that brings the release forward.
+    pub(super) fn holder_stopped(&mut self) -> bool {
+        let until = self.until_if_stopped.take();
+        self.until = until.or(self.until);
+        until.is_some()
+    }
+
+    /// Returns true, once, if the release is due at `now`.
+    pub(super) fn take_due(&mut self, now: Instant) -> bool {
+        let is_due = self.until.take_if(|until| now >= *until).is_some();
+        self.until_if_stopped.take_if(|_| is_due);
+        is_due
     }
 }
 
@@ -104,17 +143,31 @@ mod tests {
             let reserve = Reserve::new(at_least * second, grace * second);
             assert_eq!(reserve.check(ttl, max), Ok(()));
             let entries = reserve.first_ttl(ttl, max);
-            let end = reserve.end_of_grant(t0, ttl, valid_until(t0, entries.get()));
+            let end = reserve.end_of_grant(t0, ttl, max, valid_until(t0, entries.get()));
             let exact = valid_until(t0, ttl.get());
             assert!(end <= exact && end + second > exact, "{at_least} {grace}");
             // The longest TTL has shrunk: the grace stays, and the lease is shorter.
             let max = entries.get() - second;
             let entries = reserve.first_ttl(ttl, max);
             assert_eq!(entries.get(), max);
-            let end = reserve.end_of_grant(t0, ttl, valid_until(t0, max));
+            let end = reserve.end_of_grant(t0, ttl, max, valid_until(t0, max));
             if at_least <= grace + 9 {
                 assert!(end <= valid_until(t0, less.get()), "{at_least} {grace}");
             }
+        }
+    }
+
+    #[test]
+    fn a_stop_time_takes_only_the_room_that_the_ttl_leaves() {
+        let secs = Duration::from_secs;
+        let ttl = Ttl::new(secs(10), secs(10)).unwrap();
+        for (grace, max, extra) in [(0, 30, 3), (5, 30, 5), (0, 12, 2), (0, 3, 0), (1, 10, 1)] {
+            let reserve = Reserve::new(Duration::ZERO, secs(grace)).with_stop_time(secs(3));
+            assert_eq!(
+                reserve.extra_ttl(ttl, secs(max)),
+                secs(extra),
+                "{grace} {max}"
+            );
         }
     }
 

@@ -7,7 +7,7 @@
 //! - **Requested:** the attempt is running, and the lease has no fence yet.
 //! - **Held:** the lease is granted and has not ended.
 //! - **Reserved:** the lease has ended, but its entries remain for a minimum hold time or grace
-//!   period (R5).
+//!   period (R5), or until its holder has stopped (R7).
 //! - **Ended:** the entries are released, handed over, or retained for reuse.
 //!
 //! # Invariants
@@ -24,6 +24,8 @@
 //! - A node replies: [`Driver::on`](crate::driver::Driver::on) determines the requests to send.
 //! - The holder finishes, or the lease is checked for expiry: [`end`](LeaseState::end) returns the
 //!   cleanup for the entries.
+//! - The holder finishes after a loss: [`holder_stopped`](LeaseState::holder_stopped) returns whether
+//!   to wake up now.
 //! - The timer fires: [`take_due`](LeaseState::take_due) returns the action to start, and
 //!   [`wake_at`](LeaseState::wake_at) the next deadline.
 //! - The view changes: [`view_changed`](LeaseState::view_changed) returns whether to wake up now.
@@ -41,7 +43,7 @@ use crate::operation::extend::{ExtendOutcome, ExtendParams};
 use crate::operation::known::Known;
 use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, VoterSet};
-use crate::time::Instant;
+use crate::time::{Instant, MAX_SLEW_DIVISOR, stop_margin, subtract_grace};
 
 /// The shortest delay of a confirmation (X12). A lock that is released sooner costs no further
 /// request.
@@ -58,7 +60,7 @@ const BLOCKED_BACKOFF_DIVISOR: u32 = 4;
 pub struct KeepAlive {
     /// The renewal interval in milliseconds. A `Duration` would add 8 bytes to every lease.
     interval: NonZeroU32,
-    /// The time at which the lease ends regardless of renewals.
+    /// The time at which the lease ends regardless of renewals. A loss sets it to its own time.
     pub until: Instant,
 }
 
@@ -102,7 +104,7 @@ pub enum Cleanup {
     /// Send RELEASE to every node that may have an entry, unless the next caller in the process
     /// reuses the lease.
     Released,
-    /// Keep the entries until this time, as the holder requested, and set a timer to release them.
+    /// Keep the entries until this time, and set a timer to release them.
     KeptUntil(Instant),
     /// Leave the entries for the process that adopts the lease.
     HandedOver,
@@ -206,6 +208,36 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         self.terms.reserve.as_ref()?.until
     }
 
+    /// Returns true if the entries of a lost lease are kept because its holder may still work (R7).
+    #[inline]
+    pub fn awaits_holder(&self) -> bool {
+        (self.terms.reserve.as_deref()).is_some_and(Reserve::awaits_holder)
+    }
+
+    /// Returns when the work under a lease with keep-alive must have stopped, unless the lease is
+    /// extended first (R6).
+    pub fn stop_by(&self) -> Instant {
+        self.valid_until() + stop_margin(self.capped_ttl()) + self.extra_ttl(&self.base().at)
+    }
+
+    /// Returns when the entries of the last successful acquire or extend are about to expire.
+    fn entries_last_until(&self) -> Instant {
+        self.record.valid_until()
+            + self.capped_ttl() / MAX_SLEW_DIVISOR
+            + self.extra_ttl(&self.base().at)
+    }
+
+    /// Returns the TTL of the last successful acquire or extend, whose view may have shortened it.
+    fn capped_ttl(&self) -> Duration {
+        self.terms.ttl.get().min(self.base().at.view().max_ttl())
+    }
+
+    /// Returns by how much the entries' TTL exceeds the lease's in the view of `at`.
+    fn extra_ttl(&self, at: &V) -> Duration {
+        let extra = |reserve: &Reserve| reserve.extra_ttl(self.terms.ttl, at.view().max_ttl());
+        self.terms.reserve.as_deref().map_or(Duration::ZERO, extra)
+    }
+
     /// Returns the entry TTL that the attempt requests.
     pub fn entry_ttl(&self) -> Ttl {
         match &self.terms.reserve {
@@ -235,7 +267,9 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
     pub fn granted(&mut self, grant: &Grant, now: Instant, random: f64) {
         let (ttl, proved) = (self.terms.ttl, grant.valid_until);
         let until = match &self.terms.reserve {
-            Some(reserve) => reserve.end_of_grant(self.began, ttl, proved),
+            Some(reserve) => {
+                reserve.end_of_grant(self.began, ttl, self.base().at.view().max_ttl(), proved)
+            }
             None if self.terms.keep_alive.is_some() => proved,
             // I1: the entries may have a longer TTL for later callers. This caller gets only its
             // own TTL.
@@ -291,12 +325,43 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         if let Some(reserve) = &mut self.terms.reserve {
             reserve.begin(granted_at, loss, now);
         }
+        if is_held && !why.is_some_and(Loss::is_voluntary) {
+            self.lose(loss, now);
+        }
         let cleanup = match self.kept_until() {
             Some(until) => Cleanup::KeptUntil(until),
             None if loss == Loss::HandedOver => Cleanup::HandedOver,
             None => Cleanup::Released,
         };
         Some(Ending { loss, cleanup })
+    }
+
+    /// Records a loss that the holder has yet to learn of.
+    #[cold]
+    fn lose(&mut self, loss: Loss, now: Instant) {
+        // R6: the work's time to stop counts from the loss.
+        if let Some(keep) = &mut self.terms.keep_alive {
+            keep.until = keep.until.min(now);
+        }
+        // R7: a release would let the next holder in while the work is still stopping. A lease
+        // without keep-alive expires when its holder has asked it to, and one that is gone from the
+        // nodes keeps nobody out.
+        let is_kept = match loss {
+            Loss::Expired => self.terms.keep_alive.is_some(),
+            loss => matches!(loss, Loss::MaxHold | Loss::Shutdown),
+        };
+        if is_kept {
+            let limit = self.entries_last_until();
+            let reserve = self.terms.reserve.get_or_insert_default();
+            reserve.await_holder(limit, now);
+        }
+    }
+
+    /// Records that the holder of a lost lease has stopped (R7). Returns true if that changes
+    /// [`wake_at`](Self::wake_at).
+    #[inline]
+    pub fn holder_stopped(&mut self) -> bool {
+        (self.terms.reserve.as_deref_mut()).is_some_and(Reserve::holder_stopped)
     }
 
     /// Ends the lease because no caller is waiting for its attempt. The attempt releases its own
@@ -317,9 +382,15 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         if let Some(newest) = newest {
             self.record.move_to(newest, key, t0);
         }
-        let max = self.record.newest().at.view().max_ttl();
-        let reserve = self.terms.reserve.as_ref();
-        let ttl = reserve.map_or(ttl, |reserve| reserve.next_ttl(ttl, max));
+        // The first TTL has covered the minimum hold time, and no extend shortens an entry (N6).
+        let at = &self.record.newest().at;
+        let ttl = match self.extra_ttl(at) {
+            Duration::ZERO => ttl,
+            extra => {
+                let max = at.view().max_ttl();
+                Ttl::new(ttl.get().saturating_add(extra).min(max), max).unwrap_or(ttl)
+            }
+        };
         self.record.extend_params(key, token, ttl, t0)
     }
 
@@ -394,8 +465,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
             // another extend found it lost.
             ExtendOutcome::Extended(_) if self.ended.is_some() => {}
             ExtendOutcome::Extended(until) => {
-                let reserve = self.terms.reserve.as_ref();
-                let until = reserve.map_or(*until, |reserve| reserve.end_of_extend(*until));
+                let until = subtract_grace(*until, self.extra_ttl(at));
                 self.record.extended(at, placement, until, now);
                 if let (Some(renewals), Some(keep)) = (&mut self.renewals, self.terms.keep_alive) {
                     renewals.extended(now, keep.interval(), at.view().max_ttl(), random);
@@ -427,10 +497,8 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
     /// TTL if that is sooner (X10).
     pub fn take_due(&mut self, now: Instant, node_timeout: Duration) -> Option<TimerAction> {
         if self.ended.is_some() {
-            let kept_until = &mut self.terms.reserve.as_mut()?.until;
-            return kept_until
-                .take_if(|until| now >= *until)
-                .map(|_| TimerAction::Release);
+            let is_due = self.terms.reserve.as_mut()?.take_due(now);
+            return is_due.then_some(TimerAction::Release);
         }
         let renewals = self.renewals.as_mut()?;
         renewals.answered(now, self.record.is_vouched_by_all());
@@ -515,7 +583,64 @@ mod tests {
         let keep_alive = KeepAlive::new(SECOND / 3, T0 + SECOND / 4);
         let mut lease_state = granted(Some(keep_alive));
         assert_eq!(lease_state.valid_until(), keep_alive.until);
-        assert_eq!(lease_state.end(None, in_time), released(Loss::MaxHold));
+        let late = lease_state.end(Some(Loss::Released), in_time);
+        assert_eq!(late, released(Loss::MaxHold));
+    }
+
+    #[test]
+    fn a_lost_lease_is_released_when_its_holder_has_stopped_or_its_entries_expire() {
+        let (half, expiry) = (T0 + SECOND / 2, T0 + SECOND);
+        let kept = |until| Some(KeepAlive::new(SECOND / 3, until));
+        for (keep_alive, why, now) in [
+            (kept(Instant::MAX), None, expiry),
+            (kept(half), None, half),
+            (kept(Instant::MAX), Some(Loss::Shutdown), half),
+            (None, Some(Loss::Shutdown), half),
+        ] {
+            let mut lost = granted(keep_alive);
+            let Ending { loss, cleanup } = lost.end(why, now).unwrap();
+            let limit = lost.record().valid_until() + SECOND / 10;
+            assert_eq!(cleanup, Cleanup::KeptUntil(limit), "{loss:?}");
+            assert!(lost.awaits_holder() && lost.take_due(now, SECOND).is_none());
+            let mut stopped = lost.clone();
+            assert!(stopped.holder_stopped() && !stopped.awaits_holder());
+            assert_eq!(stopped.take_due(now, SECOND), Some(TimerAction::Release));
+            assert_eq!(lost.take_due(limit, SECOND), Some(TimerAction::Release));
+            assert!(!lost.awaits_holder() && !lost.holder_stopped());
+        }
+    }
+
+    #[test]
+    fn the_time_to_stop_counts_from_the_loss_however_late_it_is_noticed() {
+        let (half, expiry) = (T0 + SECOND / 2, T0 + SECOND);
+        for (why, noticed_at, lost_at) in [
+            (None, expiry + SECOND, expiry),
+            (Some(Loss::Gone), half, half),
+            (Some(Loss::Shutdown), half, half),
+        ] {
+            let mut lease_state = granted(Some(KeepAlive::new(SECOND / 3, Instant::MAX)));
+            lease_state.end(why, noticed_at);
+            assert_eq!(lease_state.stop_by(), lost_at + SECOND / 20, "{why:?}");
+        }
+    }
+
+    #[test]
+    fn a_grace_outlasts_the_holder_and_a_stop_time_does_not() {
+        let (time, now) = (SECOND / 5, T0 + SECOND / 2);
+        for (reserve, released_at) in [
+            (Reserve::new(Duration::ZERO, time), now + time),
+            (Reserve::default().with_stop_time(time), now),
+        ] {
+            let mut lease_state = held(Terms {
+                keep_alive: Some(KeepAlive::new(SECOND / 3, now)),
+                reserve: Some(Box::new(reserve)),
+                ..terms()
+            });
+            lease_state.end(None, now);
+            assert_eq!(lease_state.stop_by(), now + SECOND / 20 + time);
+            assert!(lease_state.holder_stopped());
+            assert_eq!(lease_state.wake_at(now), Some(released_at));
+        }
     }
 
     #[test]
@@ -607,6 +732,7 @@ mod tests {
             lease_state.extended(&at, &placement, &extended, renewal, 0.0),
             None
         );
-        assert_eq!(lease_state.valid_until(), T0 + 2 * SECOND);
+        assert_eq!(lease_state.record().valid_until(), T0 + 2 * SECOND);
+        assert_eq!(lease_state.valid_until(), renewal);
     }
 }
