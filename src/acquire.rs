@@ -30,7 +30,7 @@ use crate::acquire::retry::{Limits, RetryPolicy};
 use crate::clock;
 use crate::config::MIN_HOLD;
 use crate::error::{Error, Loss};
-use crate::lease::cancel::unless_lost;
+use crate::lease::cancel::{OnLoss, unless_lost};
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
@@ -91,9 +91,9 @@ pub struct Acquire {
     pub(crate) key: Result<Key, Box<Error>>,
     pub(crate) ttl: Option<Duration>,
     pub(crate) retry: RetryPolicy,
-    /// `Some` if keep-alive is on; the inner value is the interval, if one was set.
-    pub(crate) keep_alive: Option<Option<Duration>>,
-    cancels_on_loss: bool,
+    /// `Some` if keep-alive was requested; see [`Self::renewal`].
+    keep_alive: Option<Option<Duration>>,
+    on_loss: OnLoss,
     /// Boxed, because few calls have any: an acquire is moved several times.
     rare: Option<Box<RareSettings>>,
 }
@@ -112,6 +112,7 @@ struct RareSettings {
     /// The minimum hold time, counted from the grant. `grace` counts from the lease's expiry.
     at_least: Duration,
     grace: Duration,
+    stop_time: Duration,
     /// When the wait started, if that was before this key's turn or before the router connected.
     started: Option<Instant>,
     /// How long after the start of its `acquire_many` this key's turn came.
@@ -133,6 +134,7 @@ impl RareSettings {
         previous_token: None,
         at_least: Duration::ZERO,
         grace: Duration::ZERO,
+        stop_time: Duration::ZERO,
         started: None,
         start_delay: Duration::ZERO,
         attempt_limiter: None,
@@ -142,7 +144,11 @@ impl RareSettings {
 
     /// Returns true if the key may stay locked after the lease ends (R5).
     fn has_reserve(&self) -> bool {
-        !self.at_least.is_zero() || !self.grace.is_zero()
+        !self.at_least.is_zero() || !self.grace.is_zero() || !self.stop_time.is_zero()
+    }
+
+    fn reserve(&self) -> Reserve {
+        Reserve::new(self.at_least, self.grace).with_stop_time(self.stop_time)
     }
 }
 
@@ -163,7 +169,7 @@ impl Acquire {
             ttl: None,
             retry,
             keep_alive: None,
-            cancels_on_loss: false,
+            on_loss: OnLoss::Finish,
             rare: None,
         }
     }
@@ -223,7 +229,7 @@ impl Acquire {
                 None => self.leases.defaults.ttl.at_most(longest),
             };
             if rare.has_reserve() {
-                Reserve::new(rare.at_least, rare.grace).check(ttl, longest)?;
+                rare.reserve().check(ttl, longest)?;
             }
             Ok::<_, Error>((ttl, nodes.node_timeout(ttl)))
         })?;
@@ -262,8 +268,10 @@ impl Acquire {
 
     /// Sets how long the lease lasts unless it is extended. Defaults to `router.ttl`.
     ///
-    /// The limit is the cluster's `max_ttl`, by default 30 s. Longer work needs no longer TTL, because
-    /// [`scope`](Self::scope) and [`keep_alive`](Self::keep_alive) renew the lease.
+    /// A guard with its own TTL expires after that time, unless you add
+    /// [`keep_alive`](Self::keep_alive). Every other guard is renewed while it exists, and so is the
+    /// lease of a [`scope`](Self::scope). Long work therefore needs no long TTL. The limit is the
+    /// cluster's `max_ttl`, by default 30 s.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -318,10 +326,10 @@ impl Acquire {
         self
     }
 
-    /// Extends the lease automatically until the guard is dropped: a third of the
-    /// ttl after each extend, and for [`max_hold`](Self::max_hold) at most. The
-    /// first extend may already come after half of that time, so that leases taken
-    /// at the same time are not all extended at the same time.
+    /// Renews a guard that has its own [`ttl`](Self::ttl) until it is dropped, like any other guard.
+    ///
+    /// A lease is renewed a third of its TTL after each extend. The first renewal may come after half
+    /// of that time, so that leases taken together are not all renewed together.
     pub fn keep_alive(mut self) -> Self {
         self.keep_alive = Some(None);
         self
@@ -334,15 +342,30 @@ impl Acquire {
         self
     }
 
+    /// Returns `Some` if the lease is renewed; the inner value is the interval, if one was set.
+    fn renewal(&self) -> Option<Option<Duration>> {
+        self.keep_alive.or(self.ttl.is_none().then_some(None))
+    }
+
     /// Turns keep-alive on, with the interval that was set, if any.
     pub(crate) fn kept_alive(mut self) -> Self {
         self.keep_alive = self.keep_alive.or(Some(None));
         self
     }
 
-    /// Sets how long the lease may be kept alive, counted from the successful attempt. The lease
-    /// then ends with [`Loss::MaxHold`](crate::Loss::MaxHold). Defaults to `router.max_hold`. Less
-    /// than 10 ms is rejected with [`Error::MaxHold`].
+    /// Makes [`with`](Self::with) drop its work before another holder can get the key.
+    fn stopping_on_loss(mut self) -> Self {
+        self.on_loss = self.on_loss.max(OnLoss::Stop);
+        self
+    }
+
+    /// Sets how long the lease may be renewed, counted from the successful attempt. Defaults to
+    /// `router.max_hold`, which by default is unlimited. Less than 10 ms is rejected with
+    /// [`Error::MaxHold`].
+    ///
+    /// The lease then ends with [`Loss::MaxHold`](crate::Loss::MaxHold), and a [`scope`](Self::scope)
+    /// stops its work. The key stays locked until the work has stopped or the guard is dropped, but
+    /// no longer than after a crash.
     pub fn max_hold(mut self, limit: Duration) -> Self {
         self.rare_mut().max_hold = Some(limit);
         self
@@ -397,7 +420,7 @@ impl Acquire {
     /// # let router = ringlock::Router::in_memory(5).await?;
     /// # async fn clean_up() {}
     /// let nightly = router.try_acquire("jobs/nightly").at_least(Duration::from_secs(20));
-    /// if let Ok(lease) = nightly.keep_alive().await {
+    /// if let Ok(lease) = nightly.await {
     ///     clean_up().await;
     ///     drop(lease);
     /// }
@@ -410,8 +433,11 @@ impl Acquire {
 
     /// Sets a grace period in which nobody else gets the key after the lease expires, reaches
     /// `max_hold` or loses its process. A release, including a forced one, still frees the key at
-    /// once. Use it for resources that cannot check fencing tokens: the former holder's in-flight
-    /// writes get this long to arrive.
+    /// once. A [`scope`](Self::scope) gives its work this much more time to stop.
+    ///
+    /// It also helps resources that cannot check fencing tokens: with
+    /// [`cancel_on_loss`](Self::cancel_on_loss), the former holder's in-flight writes get this long
+    /// to arrive.
     ///
     /// The entries last for the TTL plus the grace period. A sum above the cluster's `max_ttl` is
     /// rejected with [`Error::Ttl`], and an extend to a longer TTL is capped to fit.
@@ -420,8 +446,16 @@ impl Acquire {
         self
     }
 
-    /// Makes [`scope`](Self::scope) drop its work as soon as the lease is lost, and return
-    /// [`Error::Lost`]. So does [`run`](Self::run), and [`with`](Self::with) returns
+    /// Like [`grace`](Self::grace), but the period ends when the guard is dropped, and is capped to fit
+    /// `max_ttl`. For `ringlock exec`.
+    #[doc(hidden)]
+    pub fn stop_time(mut self, time: Duration) -> Self {
+        self.rare_mut().stop_time = time;
+        self
+    }
+
+    /// Makes [`scope`](Self::scope) drop its work as soon as the lease is lost, without the usual
+    /// time to stop. So does [`run`](Self::run), and [`with`](Self::with) returns
     /// [`WithError::Canceled`]. Awaiting the builder itself gives a guard, and ignores this setting.
     ///
     /// ```
@@ -432,13 +466,10 @@ impl Acquire {
     /// # Ok(()) }
     /// ```
     ///
-    /// The work stops at the `.await` that it has reached, so it must be safe to cancel there. **Dropping
-    /// it undoes nothing:** its earlier writes stay, a request that it has sent may still arrive, and the
-    /// tasks, threads and processes that it has started keep running. Only a resource that checks the
-    /// fencing token is safe from those.
+    /// [`Router::scope`](crate::Router::scope) says what dropping the work does, and what it does not.
     #[doc(alias("abort", "stop_on_loss"))]
     pub fn cancel_on_loss(mut self) -> Self {
-        self.cancels_on_loss = true;
+        self.on_loss = OnLoss::Cancel;
         self
     }
 
@@ -454,14 +485,14 @@ impl Acquire {
         self,
         work: impl AsyncFnOnce(&Guard) -> Result<T, E>,
     ) -> Result<T, E> {
-        flatten(self.with(work).await)
+        flatten(self.stopping_on_loss().with(work).await)
     }
 
     /// Runs `work` under the lease, keeps the lease alive, and releases it
     /// afterwards, so that the lease cannot leak.
     ///
-    /// `work` is not interrupted when the lease is lost. It can watch
-    /// [`Guard::lost`] itself, and its fence protects what it writes.
+    /// Unlike [`scope`](Self::scope), this lets `work` run to its end after the lease is lost, and so
+    /// beside the next holder. It can watch [`Guard::lost`] itself, and its fence protects what it writes.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -501,14 +532,9 @@ impl Acquire {
     /// Dropping it drops `work` and releases the lease.
     pub async fn with<T>(mut self, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, WithError<T>> {
         self = self.kept_alive();
-        let cancels = self.cancels_on_loss;
+        let on_loss = self.on_loss;
         let guard = self.await.map_err(WithError::NotRun)?;
-        let watched = if cancels {
-            slice::from_ref(&guard)
-        } else {
-            &[]
-        };
-        let output = unless_lost(watched, pin!(work(&guard))).await;
+        let output = unless_lost(slice::from_ref(&guard), on_loss, pin!(work(&guard))).await;
         let key = guard.key().clone();
         // If the nodes do not reply, the local clock decides and the scheduler retries the release.
         let ended = guard.release_with_loss().await;
@@ -525,7 +551,7 @@ impl Acquire {
     /// # Cancel safety
     /// Like [`with`](Self::with).
     pub async fn run<T>(self, work: impl AsyncFnOnce(&Guard) -> Fallible<T>) -> Result<T, Error> {
-        flatten_fallible(self.with(work).await)
+        flatten_fallible(self.stopping_on_loss().with(work).await)
     }
 }
 

@@ -18,6 +18,9 @@
 //! # Ok(()) }
 //! ```
 //!
+//! A blocking closure cannot be stopped, so `scope` and `run` let it finish after the lease is lost.
+//! Check [`Guard::loss`] between the steps of long work, and fence its writes.
+//!
 //! # In programs with async code
 //!
 //! A call blocks its thread for up to its `wait` time. In an async program, make it inside

@@ -136,8 +136,8 @@ pub struct RouterConfig {
     /// How long an acquire keeps retrying by default. `0s` means a single attempt.
     #[serde(with = "duration")]
     pub wait: Duration,
-    /// The maximum time for which keep-alive renews a lease.
-    #[serde(with = "duration")]
+    /// The maximum time for which a lease is renewed. The default, [`Duration::MAX`], is no limit.
+    #[serde(with = "duration", skip_serializing_if = "is_unlimited")]
     pub max_hold: Duration,
     /// How many times in a row this router's callers may acquire a key while other processes wait
     /// for it. A router that knows of a wait queue normally rejoins it after each release. The
@@ -208,9 +208,9 @@ impl Default for RouterConfig {
             ttl: Duration::from_secs(10),
             max_ttl: Duration::from_secs(30),
             view_lease: Duration::from_secs(10),
-            // Outlasts the entry of a crashed holder: 11 s, or 13.75 s for a reader.
+            // Outlasts the entry of a crashed holder: 11 s, 13.75 s for a reader, or 14.3 s for `exec`.
             wait: DEFAULT_WAIT,
-            max_hold: Duration::from_secs(3600),
+            max_hold: Duration::MAX,
             max_local_handoffs: MAX_LOCAL_HANDOFFS,
             hand_overs: MAX_LOCAL_HANDOFFS,
             retain: Duration::ZERO,
@@ -535,6 +535,10 @@ pub(crate) fn first_duplicate<'a>(names: impl Iterator<Item = &'a str>) -> Optio
 /// Used to omit default values when serializing, because earlier versions reject unknown settings.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+fn is_unlimited(limit: &Duration) -> bool {
+    *limit == Duration::MAX
 }
 
 fn millis(span: Duration) -> u64 {

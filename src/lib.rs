@@ -22,16 +22,16 @@
 //! ```
 //!
 //! The lease is renewed while the closure runs, and released when it ends, fails, panics or is
-//! dropped.
+//! dropped. If the lease is lost, the closure is stopped before its key expires.
 //!
 //! # Which call to use
 //!
 //! | call | use it when | renews | if the lease is lost |
 //! |---|---|---|---|
-//! | [`scope`](Router::scope) | the work fits in a closure: **the usual choice** | yes | [`Error::Lost`], converted to your error type |
-//! | [`acquire`](Router::acquire), awaited | the lock must outlive a closure, for example in a struct | with [`keep_alive`](Acquire::keep_alive) | [`Guard::loss`] and [`Guard::lost`] report it |
-//! | [`with`](Router::with) | you need the work's output even after a loss, or your error type cannot hold an [`Error`] | yes | [`WithError::Lost`], with the output |
-//! | [`run`](Router::run) | you only log the work's error, which comes back boxed in [`Error::Work`] | yes | [`Error::Lost`] |
+//! | [`scope`](Router::scope) | the work fits in a closure: **the usual choice** | yes | drops the work; [`Error::Lost`], converted to your error type |
+//! | [`acquire`](Router::acquire), awaited | the lock must outlive a closure, for example in a struct | unless it names a [`ttl`](Acquire::ttl) | [`Guard::loss`] and [`Guard::lost`] report it |
+//! | [`with`](Router::with) | the work must finish even after a loss, or your error type cannot hold an [`Error`] | yes | the work runs on; [`WithError::Lost`], with the output |
+//! | [`run`](Router::run) | you only log the work's error, which comes back boxed in [`Error::Work`] | yes | drops the work; [`Error::Lost`] |
 //!
 //! All four also exist for [a single attempt](Router::try_acquire),
 //! [several keys together](Router::acquire_all), [semaphores](Router::permits) and

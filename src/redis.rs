@@ -15,7 +15,7 @@
 //!
 //! let client = redis::Client::open("redis://127.0.0.1:6379")?;
 //! let mut data = client.get_multiplexed_async_connection().await?;
-//! let lease = router.acquire("accounts/42").keep_alive().await?;
+//! let lease = router.acquire("accounts/42").await?;
 //! let balance: Option<i64> = Cmd::get("account:42")
 //!     .fenced("account:42", &lease)
 //!     .query_async(&mut data)

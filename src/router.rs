@@ -183,7 +183,8 @@ impl Router {
         RouterBuilder::in_memory(nodes)?.connect().await
     }
 
-    /// Acquires the lock on `key`, waiting if it is held. Returns a builder that can be awaited.
+    /// Acquires the lock on `key`, waiting if it is held. Returns a builder that can be awaited. The
+    /// guard is renewed while it exists, unless the call names a [`ttl`](Acquire::ttl).
     ///
     /// A key is a string, bytes or an integer (see [`IntoKey`]).
     /// [`Key::display`](crate::Key::display) creates a key from any `Display` value. An invalid key
@@ -254,14 +255,22 @@ impl Router {
     /// To change settings such as the TTL, call [`Acquire::scope`] on the builder that
     /// [`acquire`](Self::acquire) or [`try_acquire`](Self::try_acquire) returns.
     ///
-    /// `work` is not interrupted if the lease is lost, unless you set [`Acquire::cancel_on_loss`]. It
-    /// can watch [`Guard::lost`], and its fencing token protects what it writes.
+    /// # If the lease is lost
+    /// `work` is dropped a twentieth of the TTL after the loss, plus any [`grace`](Acquire::grace). That
+    /// is before the key expires on the servers. Work that watches [`Guard::lost`] can use this time to
+    /// clean up. A process that was paused for longer never polls `work` again.
+    ///
+    /// The work stops at the `.await` that it has reached, and dropping it undoes nothing: its earlier
+    /// writes stay, a request that it has sent may still arrive, and the tasks, threads and processes that
+    /// it has started keep running. Only a resource that checks the fencing token is safe from those.
+    ///
+    /// [`Acquire::cancel_on_loss`] drops the work at once, and [`with`](Self::with) lets it finish.
     ///
     /// # Errors
     /// - The errors of [`Acquire`], converted: `work` has not run.
     /// - The error of `work`, unchanged, even if the lease was lost too.
-    /// - [`Error::Lost`], converted: `work` returned `Ok`, but the lease ended first, so another
-    ///   holder may have worked at the same time. (A failed [`adopt`](Self::adopt) also returns `Lost`,
+    /// - [`Error::Lost`], converted: the lease ended before `work` did. The work was dropped or returned
+    ///   `Ok`, so any of its writes may have happened. (A failed [`adopt`](Self::adopt) also returns `Lost`,
     ///   without running `work`.)
     ///
     /// A lock that was deleted on the server is detected at the next renewal or release. A scope
@@ -280,8 +289,8 @@ impl Router {
         self.acquire(key).scope(work).await
     }
 
-    /// Like [`scope`](Self::scope), for `work` with any output. The output is returned even if the
-    /// lease was lost; see [`Acquire::with`].
+    /// Like [`scope`](Self::scope), for `work` with any output. The work runs to its end even if the
+    /// lease is lost, and its output is returned; see [`Acquire::with`].
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
@@ -325,8 +334,7 @@ impl Router {
     /// # Errors
     /// - The errors of [`acquire`](Self::acquire): `work` has not run.
     /// - [`Error::Work`]: `work` returned an error.
-    /// - [`Error::Lost`]: `work` finished, but the lease ended first, so another holder may have
-    ///   worked at the same time. Use [`with`](Self::with) to get the output in that case.
+    /// - [`Error::Lost`]: the lease ended before `work` did, as for [`scope`](Self::scope).
     ///
     /// # Cancel safety
     /// Like [`Acquire::with`].
@@ -516,7 +524,7 @@ impl Router {
     /// # let router = ringlock::Router::in_memory(5).await?;
     /// # async fn lead(_: u64) {}
     /// let election = router.election("scheduler");
-    /// let term = election.campaign("10.0.0.7:8080").await?;
+    /// let term = election.campaign("127.0.0.1:8080").await?;
     /// tokio::select! {
     ///     () = lead(term.number()) => {}
     ///     loss = term.lost() => eprintln!("no longer the leader: {loss}"),
@@ -569,7 +577,7 @@ impl Router {
         self.leases.drained().await
     }
 
-    /// Closes the router, waits up to `timeout` for its holders to finish, and releases every key.
+    /// Closes the router, and waits up to `timeout` for its holders to finish and release their keys.
     /// Call it last, before the process exits.
     ///
     /// Waiting and later acquires on all handles fail immediately with [`Error::Closed`]. A call
@@ -578,12 +586,11 @@ impl Router {
     /// and the shutdown returns as soon as the last one is released or lost.
     ///
     /// A lease that is still held at the timeout is revoked: it ends with
-    /// [`Loss::Shutdown`](crate::Loss::Shutdown), and its key is released.
-    /// **Its work is not interrupted**, so another process can get the key
-    /// while that work still runs. Make such work watch [`Guard::lost`], or fence its writes. To
-    /// revoke nothing, pass [`Duration::MAX`] and bound the call with a timer of your own.
+    /// [`Loss::Shutdown`](crate::Loss::Shutdown), and a [`scope`](Self::scope) stops its work. The key
+    /// stays locked until the guard is dropped or the TTL ends. To revoke nothing, pass
+    /// [`Duration::MAX`] and bound the call with a timer of your own.
     ///
-    /// Once no lease is held, the call waits up to two more seconds for the releases. If the router has
+    /// The call then waits up to two more seconds for those guards and the releases. If the router has
     /// found a server dead or restarted, it takes a few more to begin the recovery. Keys that
     /// [`at_least`](Acquire::at_least) or [`grace`](Acquire::grace) keep locked are not waited for,
     /// and do not count against `all_released`. If the process exits before that time is over, they

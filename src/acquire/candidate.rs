@@ -10,7 +10,6 @@ use crate::cluster::nodes::ViewNodes;
 use crate::lease::reuse::readers::JOIN_WINDOW_DIVISOR;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Mode, RecallId, Token, Ttl, with_note};
-use crate::proto::lease_record::reserve::Reserve;
 use crate::proto::lease_record::state::{KeepAlive, Terms};
 use crate::proto::time::Instant;
 
@@ -68,7 +67,7 @@ impl AcquireCall<'_> {
             _ => token.in_mode(mode),
         };
         context.counters.attempts.increment();
-        let reserve = reserve.then(|| Box::new(Reserve::new(rare.at_least, rare.grace)));
+        let reserve = reserve.then(|| Box::new(rare.reserve()));
         let ttl = match self.time_to_join() {
             Duration::ZERO => ttl,
             extra => Ttl::new(ttl.get() + extra, Duration::MAX).unwrap_or(ttl),
@@ -103,9 +102,10 @@ impl AcquireCall<'_> {
         Ttl::new(life, MAX_INTENT_TTL).map_or(Mode::Exclusive, Mode::Intent)
     }
 
-    /// Returns the extra TTL of a shared lease, during which other readers can join it.
+    /// Returns the extra TTL of a shared lease, during which other readers can join it. A lease with a
+    /// reserve gets none: together they would outlast the default wait after a crash.
     fn time_to_join(&self) -> Duration {
-        if self.call.is_shared() {
+        if self.call.is_shared() && !self.call.rare().has_reserve() {
             self.limits.ttl.get() / JOIN_WINDOW_DIVISOR
         } else {
             Duration::ZERO
@@ -115,7 +115,7 @@ impl AcquireCall<'_> {
     /// Returns the keep-alive settings of a lease that begins at `now`.
     pub(super) fn keep_alive_from(&self, now: Instant) -> Option<KeepAlive> {
         let ttl = self.limits.ttl.get();
-        self.call.keep_alive.map(|interval| {
+        self.call.renewal().map(|interval| {
             let interval = interval.filter(|&own| own < ttl / 2).unwrap_or(ttl / 3);
             let defaults = &self.call.leases.defaults;
             let max_hold = self.call.rare().max_hold.unwrap_or(defaults.max_hold);

@@ -43,7 +43,7 @@ impl Election {
         Self(self.0.grace(time))
     }
 
-    /// Makes [`scope`](Self::scope) drop its work as soon as the term is lost; see
+    /// Makes [`scope`](Self::scope) drop its work as soon as the term is lost, without time to stop; see
     /// [`Acquire::cancel_on_loss`].
     #[must_use]
     pub fn cancel_on_loss(self) -> Self {
@@ -51,7 +51,8 @@ impl Election {
     }
 
     /// Waits until this process is elected, runs `work`, and resigns. The lease's fencing token is the
-    /// term's number. `note` is as for [`campaign`](Self::campaign).
+    /// term's number. `note` is as for [`campaign`](Self::campaign). If the term is lost, `work` is
+    /// dropped as in [`Router::scope`](crate::Router::scope).
     ///
     /// # Errors
     /// Like [`Router::scope`](crate::Router::scope), but the call keeps waiting through an outage.
@@ -92,7 +93,7 @@ impl Election {
     }
 }
 
-/// A leader's term: a lease with keep-alive. Dereferences to the [`Guard`], which provides
+/// A leader's term: a lease that is renewed. Dereferences to the [`Guard`], which provides
 /// [`lost`](Guard::lost) and [`loss`](Guard::loss).
 ///
 /// Dropping it resigns.

@@ -197,6 +197,13 @@ impl AcquirePermit {
         self
     }
 
+    /// Like [`Acquire::stop_time`].
+    #[doc(hidden)]
+    pub fn stop_time(mut self, time: Duration) -> Self {
+        self.each = self.each.stop_time(time);
+        self
+    }
+
     /// Turns keep-alive on, with the interval that was set, if any.
     pub(crate) fn kept_alive(mut self) -> Self {
         self.each = self.each.kept_alive();
@@ -212,9 +219,10 @@ impl AcquirePermit {
     /// # Cancel safety
     /// Dropping the future drops `work` and releases what was acquired.
     pub async fn scope<T, E: From<Error>>(
-        self,
+        mut self,
         work: impl AsyncFnOnce(&PermitGuard) -> Result<T, E>,
     ) -> Result<T, E> {
+        self.each = self.each.stopping_on_loss();
         flatten(self.with(work).await)
     }
 
@@ -231,10 +239,9 @@ impl AcquirePermit {
         work: impl AsyncFnOnce(&PermitGuard) -> T,
     ) -> Result<T, WithError<T>> {
         self = self.kept_alive();
-        let cancels = self.each.cancels_on_loss;
+        let on_loss = self.each.on_loss;
         let permit = self.await.map_err(WithError::NotRun)?;
-        let watched = if cancels { permit.as_slice() } else { &[] };
-        let output = unless_lost(watched, pin!(work(&permit))).await;
+        let output = unless_lost(permit.as_slice(), on_loss, pin!(work(&permit))).await;
         WithError::from_work(output, permit.give_back().await)
     }
 
@@ -247,9 +254,10 @@ impl AcquirePermit {
     /// # Cancel safety
     /// Like [`with`](Self::with).
     pub async fn run<T>(
-        self,
+        mut self,
         work: impl AsyncFnOnce(&PermitGuard) -> Fallible<T>,
     ) -> Result<T, Error> {
+        self.each = self.each.stopping_on_loss();
         flatten_fallible(self.with(work).await)
     }
 }

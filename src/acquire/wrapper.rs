@@ -76,7 +76,7 @@ pub(super) fn run<C: Call>(mut call: C) -> impl Future<Output = Result<C::Held, 
 /// this lease is renewed however late the next poll is.
 async fn second_try<C: Call>(call: &C, error: Error) -> Result<C::Held, Error> {
     let first = call.settings();
-    if !C::was_too_slow(&error) || first.keep_alive.is_none() || first.rare().is_second_try {
+    if !C::was_too_slow(&error) || first.renewal().is_none() || first.rare().is_second_try {
         return Err(error);
     }
     let mut settings = first.clone().wait(Duration::ZERO);

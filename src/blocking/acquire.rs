@@ -212,8 +212,7 @@ impl<K: IntoKey + Clone + Send + 'static> IntoIterator for AcquireMany<K> {
 
 /// An iterator over the results of an [`AcquireMany`], in order of completion.
 ///
-/// The acquires make progress only during [`next`](Iterator::next). Set
-/// [`keep_alive`](AcquireMany::keep_alive) if processing one result can take a long time.
+/// The acquires make progress only during [`next`](Iterator::next).
 #[must_use = "an acquire does nothing until it is iterated"]
 pub struct Outcomes<K> {
     /// `None` once the router is closed.

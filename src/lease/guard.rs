@@ -35,6 +35,7 @@ use crate::telemetry::events;
 /// reject a token lower than one it has
 /// seen.
 ///
+/// The lease is renewed while the guard exists, unless its call has named a [`ttl`](crate::Acquire::ttl).
 /// Dropping the guard releases the lease in the background; the release is repeated
 /// until it succeeds or the ttl has freed the key. [`release`](Self::release) does
 /// the same and returns the result. A lease is not re-entrant: another acquire of
@@ -106,8 +107,8 @@ impl Guard {
         self
     }
 
-    /// Hands the lease to its caller. From now on it is kept alive, if that was
-    /// requested, and other callers of this process queue behind it.
+    /// Hands the lease to its caller. From now on it is renewed, if its terms
+    /// say so, and other callers of this process queue behind it.
     pub(crate) fn begin(&self, ticket: Option<Ticket<Lease>>) {
         events::granted(&self.lease.key, self.fence, self.lease.ttl.get());
         let streak = ticket.as_ref().map(|ticket| ticket.streak);
@@ -178,7 +179,7 @@ impl Guard {
     }
 
     /// Returns when the lease expires unless it is extended: the TTL minus 1% and 2 ms, counted
-    /// from before the first request. With keep-alive, `max_hold` caps the result. For timers, use
+    /// from before the first request. If the lease is renewed, `max_hold` caps the result. For timers, use
     /// [`deadline`](Self::deadline).
     pub fn valid_until(&self) -> Instant {
         if self.is_forked_child() {
@@ -225,6 +226,12 @@ impl Guard {
         clock::deadline(|| self.remaining())
     }
 
+    /// Returns the time until work under the lease must have stopped (R6). For `ringlock exec`.
+    #[doc(hidden)]
+    pub fn time_to_stop(&self) -> Duration {
+        (self.lease.read(LeaseState::stop_by)).saturating_since(clock::now())
+    }
+
     /// Returns why the lease has ended, or `None` while it is valid.
     pub fn loss(&self) -> Option<Loss> {
         if self.is_forked_child() {
@@ -235,7 +242,7 @@ impl Guard {
     }
 
     /// Returns true in a forked child of the process that owns the lease.
-    fn is_forked_child(&self) -> bool {
+    pub(super) fn is_forked_child(&self) -> bool {
         self.lifecycle().origin.is_forked_child()
     }
 
@@ -261,14 +268,14 @@ impl Guard {
         SameProcess::new(&self.lifecycle().origin, ended, || Loss::Forked).urgent()
     }
 
-    /// Returns a stream of the new deadlines after future extends, whether manual or by
-    /// [`keep_alive`](crate::Acquire::keep_alive). Use it to tell others how long the lock is held.
+    /// Returns a stream of the new deadlines after future extends, whether manual or
+    /// automatic. Use it to tell others how long the lock is held.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
     /// # let router = ringlock::Router::in_memory(1).await?;
     /// # async fn announce(_: std::time::Instant) {}
-    /// let guard = router.acquire("partition/7").keep_alive().await?;
+    /// let guard = router.acquire("partition/7").await?;
     /// let mut renewals = guard.renewals();
     /// tokio::spawn(async move {
     ///     while let Some(deadline) = renewals.next().await {
@@ -418,7 +425,7 @@ impl Guard {
     /// let fence = guard.fence();
     /// let text = guard.hand_over()?;
     /// // … elsewhere:
-    /// let guard = successor.adopt(&text).keep_alive().await?;
+    /// let guard = successor.adopt(&text).await?;
     /// assert!(guard.fence() > fence);
     /// # Ok(()) }
     /// ```

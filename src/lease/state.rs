@@ -3,7 +3,9 @@
 //! The lease's [`LeaseState`] makes the protocol decisions. This module reads and updates that state,
 //! `renewal.rs` extends the lease, `ending.rs` ends it, and `release.rs` removes its entries.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -15,7 +17,7 @@ use crate::lease::context::LeaseContext;
 use crate::lease::local_queue::ticket::{HeldTurn, Ticket};
 use crate::lease::reuse::retained::{FENCE_BLOCK_SIZE, Retained};
 use crate::lease::reuse::sharing::Sharing;
-use crate::proto::lease::{Key, Mode, Token, Ttl};
+use crate::proto::lease::{Key, Loss, Mode, Token, Ttl};
 use crate::proto::lease_record::state::{LeaseState, Terms};
 use crate::proto::operation::acquire::{AcquireParams, Denied, Grant};
 use crate::proto::operation::release::ReleaseVotes;
@@ -63,9 +65,17 @@ pub(crate) struct Signal {
 pub(super) enum Phase {
     /// A single-node attempt is in flight, whose reply goes directly to the lease.
     Asked(AttemptProgress),
-    /// The lease's turn in the local queue, if it has one.
-    Held(Option<HeldTurn<Lease>>),
+    Held(Holding),
     Released(ReleaseProgress),
+}
+
+/// The state of a lease between its attempt and its release.
+#[derive(Debug, Default)]
+pub(super) struct Holding {
+    /// The lease's turn in the local queue, if it has one.
+    turn: Option<HeldTurn<Lease>>,
+    /// Wakes the scope whose work runs under the lease, if the lease is lost.
+    pub(super) scope: Option<Waker>,
 }
 
 /// The outcome of a single-node attempt, and the task that awaits it.
@@ -90,12 +100,12 @@ impl State {
     pub(super) fn new(lease_state: LeaseState<Arc<ViewNodes>>) -> Mutex<Self> {
         Mutex::new(Self {
             lease_state,
-            phase: Phase::Held(None),
+            phase: Phase::Held(Holding::default()),
             signal: None,
         })
     }
 
-    /// Applies `change` to the protocol state, updates the count of held leases, and wakes the
+    /// Applies `change` to the protocol state, updates the router's counts of leases, and wakes the
     /// tasks that await an end or an extend.
     #[inline]
     pub(super) fn update<T>(
@@ -106,12 +116,24 @@ impl State {
         let standing = |lease_state: &LeaseState<_>| {
             (lease_state.is_held(), lease_state.record().valid_until())
         };
-        let before = standing(&self.lease_state);
+        let (before, awaited_holder) = (
+            standing(&self.lease_state),
+            self.lease_state.awaits_holder(),
+        );
         let changed = change(&mut self.lease_state);
         let after = standing(&self.lease_state);
+        // First, so that a shutdown finds a lost lease in one of the two counts.
+        match (awaited_holder, self.lease_state.awaits_holder()) {
+            (false, true) => _ = counters.stopping.fetch_add(1, Ordering::SeqCst),
+            (true, false) => _ = counters.stopping.fetch_sub(1, Ordering::SeqCst),
+            _ => {}
+        }
         match (before.0, after.0) {
             (false, true) => without_blocking(|| counters.held.increment()),
-            (true, false) => without_blocking(|| counters.held.decrement()),
+            (true, false) => {
+                without_blocking(|| counters.held.decrement());
+                self.wake_scope();
+            }
             _ => {}
         }
         // Each task that waits has a handle, which it gets under the same lock.
@@ -125,9 +147,21 @@ impl State {
         changed
     }
 
+    /// Tells the lease's scope that the lease has ended, unless the scope has ended it.
+    #[inline]
+    fn wake_scope(&mut self) {
+        if let Phase::Held(holding) = &mut self.phase
+            && let Some(scope) = holding.scope.take()
+            && self.lease_state.ended() != Some(Loss::Released)
+        {
+            scope.wake();
+            worker::record_wake();
+        }
+    }
+
     pub(super) fn take_turn(&mut self) -> Option<HeldTurn<Lease>> {
         match &mut self.phase {
-            Phase::Held(turn) => turn.take(),
+            Phase::Held(holding) => holding.turn.take(),
             Phase::Asked(_) | Phase::Released(_) => None,
         }
     }
@@ -219,7 +253,7 @@ impl Lease {
         let mut state = self.state.lock();
         turn.count_grant(state.lease_state.rtt());
         if let (true, Phase::Held(held)) = (state.lease_state.is_held(), &mut state.phase) {
-            *held = Some(turn);
+            held.turn = Some(turn);
             return;
         }
         drop(state);
@@ -229,7 +263,7 @@ impl Lease {
 
     /// Returns true if the lease is the holder in its key's local queue.
     pub(crate) fn has_turn(&self) -> bool {
-        matches!(self.state.lock().phase, Phase::Held(Some(_)))
+        matches!(&self.state.lock().phase, Phase::Held(held) if held.turn.is_some())
     }
 
     /// Returns the view of the last successful extend, or `None` if that is the view of the grant.

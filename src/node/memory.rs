@@ -21,7 +21,7 @@ use crate::proto::node::lock_table::LockTable;
 use crate::proto::node::message::{
     Answer, Incarnation, NodeError, NodeErrorKind, NodeState, Reply, Request,
 };
-use crate::proto::time::Instant;
+use crate::proto::time::{Instant, without_slew_margin};
 use crate::runtime::random;
 
 /// The TTL of a waiter hint.
@@ -60,7 +60,7 @@ struct State {
 impl State {
     fn apply(&mut self, now: Instant, request: &Request) -> Reply {
         if request.key().is_some() {
-            return self.table.apply(now, request);
+            return self.table.apply(entry_clock(now), request);
         }
         let stage = |table: &mut LockTable| match table.apply(now, &Request::Status) {
             Reply::Status(status) => Some(std::mem::discriminant(&status.standing())),
@@ -186,7 +186,7 @@ impl MemoryNode {
     /// Returns every currently locked key with its stored token.
     pub fn locked(&self) -> Vec<(Key, String)> {
         let state = self.state.lock();
-        let live = state.table.live(clock::now());
+        let live = state.table.live(entry_clock(clock::now()));
         live.map(|(key, token, _)| (key.clone(), token.to_string()))
             .collect()
     }
@@ -237,6 +237,12 @@ fn send_at(due: Instant, reply: ReplyTo, answer: Answer) {
             }
         });
     }
+}
+
+/// Returns the time by which entries expire. That clock is slow, so that an entry outlasts its TTL as on a
+/// server (N18), and work has the same time to stop (R6).
+fn entry_clock(now: Instant) -> Instant {
+    Instant::default() + without_slew_margin(Duration::from_nanos(now.as_nanos()))
 }
 
 /// Returns a new, unique incarnation ID.
@@ -296,7 +302,7 @@ impl Node for MemoryNode {
             return None;
         }
         let (watch, _) = self.watchlist.add(key)?;
-        let is_open = state.table.is_open(key, clock::now());
+        let is_open = state.table.is_open(key, entry_clock(clock::now()));
         drop(state);
         if is_open {
             self.watchlist.notify(key, WatchEvent::Free);
@@ -324,7 +330,9 @@ impl Node for MemoryNode {
     fn intent(&self, key: &Key) -> Interest {
         let state = self.state.lock();
         match state.condition {
-            Condition::Up if state.table.is_reserved(key, clock::now()) => Interest::Somebody,
+            Condition::Up if state.table.is_reserved(key, entry_clock(clock::now())) => {
+                Interest::Somebody
+            }
             Condition::Up => Interest::Nobody,
             Condition::Down | Condition::Hung => Interest::Unknown,
         }

@@ -76,6 +76,8 @@ pub(crate) struct Counters {
     pub(crate) gone: Counter,
     pub(crate) release_failures: Counter,
     pub(crate) held: LiveCount,
+    /// Lost leases whose keys stay locked until their holders have stopped (R7).
+    pub(crate) stopping: AtomicU64,
     pub(crate) waiting: LiveCount,
     pub(crate) hot: HotKeys,
     pub(crate) meter: RouterMeter,
@@ -107,6 +109,7 @@ impl Default for Counters {
             gone: Counter::new(&metric_names::GONE, &[]),
             release_failures: Counter::new(&metric_names::GIVEN_UP, &[]),
             held: LiveCount::new(&metric_names::HELD),
+            stopping: AtomicU64::new(0),
             waiting: LiveCount::new(&metric_names::WAITING),
             hot: HotKeys::default(),
             meter,

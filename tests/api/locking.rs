@@ -13,3 +13,4 @@ mod release_outcome;
 mod reserve;
 mod retention;
 mod scope;
+mod stopping;

@@ -147,7 +147,7 @@ async fn a_server_that_was_busy_gets_the_entry_and_the_deadline_stays() {
         counters.iter().sum()
     };
     let (counted, extended) = (counters(&mut client), router.stats().extended);
-    let guard = router.acquire(KEY).await.unwrap();
+    let guard = router.acquire(KEY).ttl(TTL).await.unwrap();
     let deadline = guard.valid_until();
     // Blocking, so that the confirmation begins after the rival's entry is gone.
     wait_until(TEST_TIMEOUT, "it has refused", || {

@@ -153,7 +153,7 @@ async fn a_clock_that_is_corrected_gives_no_lock_away_and_keeps_no_key() {
     let servers = [steppable];
     let holder = router(&servers, 1).await;
     let rival = router(&servers, 1).await;
-    let guard = holder.acquire(KEY).await.unwrap();
+    let guard = holder.acquire(KEY).ttl(MAX_TTL).await.unwrap();
     for other in 0_u32.. {
         let refused = rival.try_acquire(KEY).await;
         if guard.remaining() < ms(1) {

@@ -122,9 +122,10 @@ impl AcquireAll {
     /// # Cancel safety
     /// Dropping the future drops `work` and releases what was acquired.
     pub async fn scope<T, E: From<Error>>(
-        self,
+        mut self,
         work: impl AsyncFnOnce(&GuardSet) -> Result<T, E>,
     ) -> Result<T, E> {
+        self.each = self.each.stopping_on_loss();
         flatten(self.with(work).await)
     }
 
@@ -150,10 +151,9 @@ impl AcquireAll {
         work: impl AsyncFnOnce(&GuardSet) -> T,
     ) -> Result<T, WithError<T>> {
         self = self.kept_alive();
-        let cancels = self.each.cancels_on_loss;
+        let on_loss = self.each.on_loss;
         let guards = self.await.map_err(WithError::NotRun)?;
-        let watched = if cancels { guards.as_slice() } else { &[] };
-        let output = unless_lost(watched, pin!(work(&guards))).await;
+        let output = unless_lost(guards.as_slice(), on_loss, pin!(work(&guards))).await;
         // If the nodes do not reply, the local clock decides and the scheduler retries the release.
         let (_, lost) = guards.give_back().await;
         WithError::from_work(output, lost)
@@ -168,9 +168,10 @@ impl AcquireAll {
     /// # Cancel safety
     /// Like [`with`](Self::with).
     pub async fn run<T>(
-        self,
+        mut self,
         work: impl AsyncFnOnce(&GuardSet) -> Fallible<T>,
     ) -> Result<T, Error> {
+        self.each = self.each.stopping_on_loss();
         flatten_fallible(self.with(work).await)
     }
 }

@@ -34,10 +34,9 @@ use crate::proto::time::Instant;
 /// One result per key: the errors of [`Acquire`]; and, without contacting a node,
 /// [`Error::Key`], [`Error::Duplicate`] for a key that occurs earlier in the list,
 /// and for all keys [`Error::TooManyKeys`] (more than 16,384). [`Error::Lost`] for
-/// a lease that ended before the caller took it: a lease runs from its grant, and
-/// only [`keep_alive`](Self::keep_alive) extends it until it is taken. Renewal starts when the
-/// stream is next polled; with `keep_alive`, a key whose lease has expired by then is acquired again,
-/// with a new wait.
+/// a lease that ended before the caller took it, such as one with its own [`ttl`](Self::ttl) and no
+/// [`keep_alive`](Self::keep_alive). Any other lease is renewed from the stream's next poll, and if it
+/// has expired by then, its key is acquired again with a new wait.
 /// After a shutdown, leases that were not taken are released and reported as [`Error::Closed`].
 ///
 /// # Cancel safety
@@ -133,8 +132,7 @@ type Underway = Pin<Box<dyn Future<Output = (usize, Result<Guard, Error>)> + Sen
 /// A stream of the results of an [`AcquireMany`] in completion order, with an inherent
 /// [`next`](Self::next) method.
 ///
-/// The stream makes progress only while it is polled. Move long work on a lease to a separate task,
-/// or set [`keep_alive`](AcquireMany::keep_alive).
+/// The stream makes progress only while it is polled. Move long work on a lease to a separate task.
 #[must_use = "an acquire does nothing until it is awaited"]
 pub struct Outcomes<K> {
     each: Acquire,
@@ -191,7 +189,7 @@ impl<K> Outcomes<K> {
                 Err(Error::Lost {
                     key,
                     reason: Loss::Expired,
-                }) if self.each.keep_alive.is_some() => self.acquire_again(index, key),
+                }) if self.each.renewal().is_some() => self.acquire_again(index, key),
                 result => return Poll::Ready(Some((index, result))),
             }
         }

@@ -161,8 +161,9 @@ impl AcquirePermitCall {
             (
                 it.weight,
                 it.limits.ttl,
-                it.each.keep_alive,
+                it.each.renewal(),
                 it.each.rare().max_hold,
+                it.each.rare().stop_time,
             )
         };
         let (own, others) = (self.each.rare(), other.each.rare());

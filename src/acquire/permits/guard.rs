@@ -74,6 +74,13 @@ impl PermitGuard {
         clock::deadline(|| self.remaining())
     }
 
+    /// Like [`Guard::time_to_stop`].
+    #[doc(hidden)]
+    pub fn time_to_stop(&self) -> Duration {
+        let times = self.as_slice().iter().map(Guard::time_to_stop);
+        times.min().unwrap_or_default()
+    }
+
     /// Returns why the permit has ended, or `None` while it is valid.
     pub fn loss(&self) -> Option<Loss> {
         self.leases.loss().map(|(_, loss)| loss)

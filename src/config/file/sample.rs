@@ -55,6 +55,7 @@ pub(super) fn sections() -> Vec<Section> {
 fn sample() -> Config {
     Config {
         router: RouterConfig::default()
+            .max_hold(Duration::from_secs(3600))
             .node_timeout(Duration::from_millis(500))
             .on_data_loss(OnDataLoss::Continue)
             .failover(true)

@@ -4,6 +4,7 @@
 //! router's counters, and finds the leases in the local queues.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::clock;
@@ -13,7 +14,7 @@ use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 
-/// How long a shutdown waits for the replies to its releases.
+/// How long a shutdown waits for the holders of lost leases to stop, and for the replies to its releases.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a shutdown waits for calls to leave the wait queues. Other waiters evict the rest.
@@ -33,8 +34,9 @@ pub struct ShutdownReport {
     /// leases were ended with [`Loss::Shutdown`], so their work may be incomplete. Of concurrent
     /// calls, only the one that revokes a lease names its key.
     pub revoked: Vec<Key>,
-    /// Whether the servers have confirmed every release. Otherwise some keys may stay locked until
-    /// their TTL ends. Keys that `at_least` or `grace` keep locked on purpose do not count.
+    /// Whether every guard was dropped, and the servers have confirmed every release. Otherwise some
+    /// keys may stay locked until their TTL ends. Keys that `at_least` or `grace` keep locked after
+    /// their guards do not count.
     pub all_released: bool,
 }
 
@@ -67,7 +69,7 @@ impl Leases {
         self.end_leases(None);
         // A holder that finishes during the first wait starts another release.
         let drained = || self.context.outstanding.drained(deadline);
-        drained().await && self.is_idle() && drained().await
+        drained().await && self.has_no_holders() && drained().await
     }
 
     /// Closes the router, waits up to `timeout` for its holders, and revokes the remaining leases.
@@ -79,15 +81,17 @@ impl Leases {
         self.wait_for_holders(clock::now() + timeout).await;
         let deadline = clock::now() + RELEASE_TIMEOUT;
         let mut revoked = self.end_leases(Some(Loss::Shutdown));
-        // An attempt that was sent before the router closed may still be granted.
-        while !self.is_idle() && clock::now() < deadline {
+        // Revoked work needs a moment to stop, and an attempt that was sent before the router
+        // closed may still be granted.
+        while !self.has_no_holders() && clock::now() < deadline {
             clock::sleep_until(clock::now() + POLL_INTERVAL).await;
             revoked.extend(self.end_leases(Some(Loss::Shutdown)));
         }
         self.wait_for_queues().await;
         revoked.sort_unstable();
         revoked.dedup();
-        let all_released = self.is_idle() && self.context.outstanding.drained(deadline).await;
+        let all_released =
+            self.has_no_holders() && self.context.outstanding.drained(deadline).await;
         ShutdownReport {
             revoked,
             all_released,
@@ -122,6 +126,11 @@ impl Leases {
     fn is_idle(&self) -> bool {
         // In this order, because a lease counts as held before its call ends.
         self.active_calls.is_empty() && self.counters().held.level() == 0
+    }
+
+    /// Returns true if, besides, no lost lease keeps its key locked for its holder (R7).
+    fn has_no_holders(&self) -> bool {
+        self.is_idle() && self.counters().stopping.load(Ordering::SeqCst) == 0
     }
 
     /// Ends the leases that have expired, and with a `reason` all others too. Returns the keys of

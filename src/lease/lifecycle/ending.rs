@@ -7,7 +7,8 @@
 //!
 //! - **Released**: RELEASE is sent to every node that may have an entry (R1).
 //! - **Idle**: the entries stay for the next local caller (I1).
-//! - **Reserved**: the entries stay until a minimum hold time or grace period has passed (R5).
+//! - **Reserved**: the entries stay until a minimum hold time or grace period has passed (R5), and
+//!   until the holder of a lost lease has stopped (R7).
 //! - **Handed over**: the entries stay for another process to adopt (H1).
 //!
 //! # Invariants
@@ -76,13 +77,18 @@ impl Lease {
         // neither, and finish before the release is sent.
         let is_awaited = why.is_some() && self.context.lifecycle.is_shut();
         let _release = is_awaited.then(|| self.context.outstanding.start());
-        let (ending, loss, _expiry) = self.update(|lease_state| {
+        let (ending, loss, has_stopped, _expiry) = self.update(|lease_state| {
             let ending = lease_state.end(why, now);
+            let has_stopped = why.is_some_and(Loss::is_voluntary) && lease_state.holder_stopped();
             // The holder may see an expiry, and call `drained`, before this thread has sent the release.
             let is_expiry = ending.is_some() && why.is_none();
             let release = is_expiry.then(|| self.context.outstanding.start());
-            (ending, lease_state.ended(), release)
+            (ending, lease_state.ended(), has_stopped, release)
         });
+        // R7: the release was waiting for this holder.
+        if has_stopped && let Some(due) = Arc::clone(self).run(now) {
+            LapseTimer::start(self, due);
+        }
         let Some(ending) = ending else { return loss };
         self.finish(ending, now);
         loss.filter(|_| loss != why)
@@ -104,7 +110,7 @@ impl Lease {
 
     /// Reports an ended lease if it was lost, and cleans up.
     pub(crate) fn finish(self: &Arc<Self>, ending: Ending, now: Instant) {
-        if is_reported(ending.loss) {
+        if !ending.loss.is_voluntary() {
             self.context.counters.lost(ending.loss);
             // Unlock the state before emitting the event, because a subscriber may read the lease.
             let fence = self.read(LeaseState::fence);
@@ -136,7 +142,6 @@ impl Lease {
             turn.record_hold(held);
         }
         match cleanup {
-            // X13: each such release would take the place of a renewal, and cost another lease.
             Cleanup::Released if loss == Loss::Expired && self.was_shed() => {}
             Cleanup::Released => {
                 // I1: a lost lease must not be reused, because another client may hold the key. A
@@ -147,7 +152,8 @@ impl Lease {
                     None => self.release(now),
                 }
             }
-            // R5: releasing now would cut the minimum hold time or grace period short.
+            // R5, R7: releasing now would cut the minimum hold time or grace period short, or let
+            // the next holder in while this one still works.
             Cleanup::KeptUntil(until) => LapseTimer::start(self, until),
             // H1: a release would let a third client take the key before the adopter.
             Cleanup::HandedOver => {
@@ -159,8 +165,9 @@ impl Lease {
         self.pass(turn, now);
     }
 
-    /// Returns true if the lease has expired while its nodes were busy renewing others.
-    fn was_shed(&self) -> bool {
+    /// Returns true if the lease has expired while its nodes were busy renewing others. It is then
+    /// not released: each release would take the place of a renewal, and cost another lease (X13).
+    pub(super) fn was_shed(&self) -> bool {
         let placement = self.read(|state| {
             state
                 .has_expired_unrenewed()
@@ -235,16 +242,11 @@ impl Lease {
     }
 }
 
-/// Returns false if the holder itself has ended the lease.
-fn is_reported(loss: Loss) -> bool {
-    !matches!(loss, Loss::Released | Loss::HandedOver)
-}
-
 impl Signal {
     /// Makes the current thread wait for the warning about `loss` before it ends, because a holder may
     /// exit at once. A blocking call waits before it returns.
-    pub(super) fn await_warning(self: &Arc<Self>, loss: Loss) {
-        if is_reported(loss) {
+    pub(crate) fn await_warning(self: &Arc<Self>, loss: Loss) {
+        if !loss.is_voluntary() {
             // A warning that has yet to be queued can be at any position.
             log_queue::add_own(self.warning.get().copied().unwrap_or(u64::MAX));
             let _ = LAST_LOSS.try_with(|it| it.0.set(Some(Arc::clone(self))));
@@ -312,7 +314,7 @@ impl Expires for Lease {
 }
 
 /// A timer that releases a lease which is not being kept alive: at its expiry, if an entry would
-/// long outlive it (B12), or after its minimum hold time or grace period (R5).
+/// long outlive it (B12), or when its entries need no longer be kept (R5, R7).
 #[derive(Debug)]
 pub(crate) struct LapseTimer(Arc<Lease>);
 

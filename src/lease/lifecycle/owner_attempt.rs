@@ -11,7 +11,7 @@ use ringlock_ring::NodeIndex;
 use crate::clock;
 use crate::lease::lifecycle::operation::{Operation, OperationFuture};
 use crate::lease::lifecycle::release;
-use crate::lease::state::{AttemptProgress, Lease, Phase};
+use crate::lease::state::{AttemptProgress, Holding, Lease, Phase};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
 use crate::proto::lease_record::state::LeaseState;
@@ -91,7 +91,7 @@ impl Future for OwnerFuture {
             return Poll::Pending;
         };
         verdict.caller.resume();
-        state.phase = Phase::Held(None);
+        state.phase = Phase::Held(Holding::default());
         *is_over = true;
         Poll::Ready(Some(outcome))
     }
@@ -194,7 +194,7 @@ fn abandon(lease: &Arc<Lease>, now: Instant) {
         return;
     };
     let is_owed = !matches!(verdict.outcome, Some(Err(_)));
-    state.phase = Phase::Held(None);
+    state.phase = Phase::Held(Holding::default());
     drop(state);
     if is_owed {
         lease.release(now);

@@ -132,7 +132,9 @@ impl Due for Lease {
             Some(TimerAction::Release) => {
                 // The thread that ended the lease may not have passed its turn on yet.
                 let turn = self.state.lock().take_turn();
-                self.release(now);
+                if !self.was_shed() {
+                    self.release(now);
+                }
                 self.pass(turn, now);
             }
             None => {}

@@ -128,8 +128,8 @@ async fn readers_of_one_process_need_one_lease() {
         assert!(other.try_acquire(KEY).await.is_ok(), "{what}");
         assert_eq!(router.stats().held, 0);
         // Those that are kept alive have a lease of their own.
-        let lasting = router.acquire(KEY).shared().keep_alive().await.unwrap();
-        let brief = router.acquire(KEY).shared().await.unwrap();
+        let lasting = router.acquire(KEY).shared().await.unwrap();
+        let brief = router.acquire(KEY).shared().ttl(ms(10_000)).await.unwrap();
         assert_eq!(router.stats().attempts, before.attempts + 2, "{what}");
         let read = router
             .acquire(KEY)

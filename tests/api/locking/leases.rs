@@ -128,12 +128,13 @@ async fn a_lease_is_kept_alive_up_to_max_hold() {
                     ..
                 })
             ));
-            // Its entries are released, though the guard lives and its ttl is
-            // long.
+            // Its entries go with the guard, though its ttl is long.
+            assert!(other.try_acquire(KEY).await.unwrap_err().is_contention());
+            let fence = guard.fence();
+            assert_eq!(guard.release().await.unwrap(), Released::TooLate);
             let next = other.acquire(KEY).wait(TEST_TIMEOUT).await;
             let next = next.unwrap_or_else(|error| panic!("{arm:?}: {error}"));
-            assert!(next.fence() > guard.fence());
-            assert_eq!(guard.release().await.unwrap(), Released::TooLate);
+            assert!(next.fence() > fence);
             assert_eq!(next.release().await.unwrap(), Released::InTime);
         }
     }

@@ -75,7 +75,7 @@ async fn the_next_caller_of_the_process_needs_no_request() {
             drop(first);
             let before = router.stats();
             // Each way to take the key, and each way to give it back.
-            let guard = router.try_acquire(KEY).await.unwrap();
+            let guard = router.try_acquire(KEY).ttl(ms(10_000)).await.unwrap();
             let remaining = guard.remaining();
             assert!(
                 remaining > ms(9_000) && remaining < ms(10_000),
@@ -269,6 +269,7 @@ async fn each_caller_has_a_lease_of_its_own() {
     assert_eq!(second.loss(), None);
     // Its own limit ends it, and with it the lease.
     assert_eq!(second.lost().await, Loss::MaxHold);
+    drop(second);
     eventually(TEST_TIMEOUT, "it is released", || !is_locked(&cluster, KEY)).await;
     assert_eq!(router.stats().held, 0);
 }

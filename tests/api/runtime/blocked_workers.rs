@@ -51,11 +51,11 @@ async fn a_closure_may_block_at_any_point() {
 }
 
 #[tokio::test]
-async fn max_hold_frees_the_key_of_a_blocked_holder() {
+async fn the_key_of_a_blocked_holder_expires_after_max_hold() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let call = cluster.router(1).await.acquire(KEY).max_hold(BRIEF_TTL);
     let holder = tokio::spawn(async move {
-        let guard = call.keep_alive().await.unwrap();
+        let guard = call.ttl(RENEWED_TTL).keep_alive().await.unwrap();
         wait_until(TEST_TIMEOUT, "the key is free", || {
             cluster.locked().is_empty()
         });

@@ -103,11 +103,11 @@ async fn a_wait_ends_in_time() {
     };
     assert_eq!(waited, took);
     assert!(last.is_contention(), "{last:?}");
-    // The next waiter gets the key at the end of the lease.
+    // The next waiter gets the key when its entry expires, a tenth after the TTL.
     let next = other.acquire(KEY).wait(MINUTE).await.unwrap();
     assert_eq!(guard.loss(), Some(Loss::Expired));
     let took = begun.elapsed();
-    assert!(took >= 29 * SECOND && took <= 31 * SECOND, "{took:?}");
+    assert!(took >= 33 * SECOND && took <= 33 * SECOND + TIMER_MARGIN, "{took:?}");
     assert_eq!(next.release().await.unwrap(), Released::InTime);
 }
 

@@ -48,14 +48,16 @@ async fn every_kind_of_lease_is_revoked_at_the_timeout() {
         assert!(!router.clone().shutdown().await, "keys are held");
 
         let report = router.graceful_shutdown(ms(20)).await;
-        assert!(report.all_released && !report.is_clean());
+        assert!(!report.all_released && !report.is_clean());
         assert_eq!(report.revoked.len(), 7, "{report:?}");
+        assert_eq!(cluster.locked().len(), 7, "{arm:?}");
         let of_set = set.loss().map(|(_, loss)| loss);
         let of_guards = [plain, reader, former_writer].map(|guard| guard.loss());
         assert_eq!(of_guards, [Some(Loss::Shutdown); 3]);
         assert_eq!([of_set, permit.loss()], [Some(Loss::Shutdown); 2]);
-        assert_eq!(cluster.locked(), [""; 0], "{arm:?}");
+        drop((set, permit));
         assert!(router.shutdown().await);
+        assert_eq!(cluster.locked(), [""; 0], "{arm:?}");
     }
 }
 
@@ -88,11 +90,12 @@ async fn an_attempt_in_flight_leaves_no_key_locked() {
     let builder = Router::builder().memory_node(node.clone());
     let router = builder.node_timeout(TEST_TIMEOUT).connect().await.unwrap();
     node.set_delay(ms(100));
-    let late = tokio::spawn(router.acquire(KEY).into_future());
+    let call = router.acquire(KEY);
+    let late = tokio::spawn(async { call.await.unwrap().lost().await });
     eventually(TEST_TIMEOUT, "it is sent", || router.stats().attempts == 1).await;
     let report = router.graceful_shutdown(Duration::ZERO).await;
     assert_eq!((report.revoked.len(), report.all_released), (1, true));
-    assert_eq!(late.await.unwrap().unwrap().loss(), Some(Loss::Shutdown));
+    assert_eq!(late.await.unwrap(), Loss::Shutdown);
     assert!(node.locked().is_empty());
 }
 

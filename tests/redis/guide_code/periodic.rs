@@ -11,7 +11,7 @@ pub async fn report_if_due(
     report: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     let period = now.duration_since(UNIX_EPOCH)?.as_secs() / 300;
-    let lease = match locks.try_acquire("report").keep_alive().await {
+    let lease = match locks.try_acquire("report").await {
         Err(error) if error.is_contention() => return Ok(()),
         result => result?,
     };
