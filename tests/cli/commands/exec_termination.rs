@@ -57,7 +57,11 @@ fn is_dead(pid: Pid) -> bool {
 
 /// The child of `exec` that is the parent of the command.
 fn supervisor(job: &Job) -> Pid {
-    let pid = job.child.id();
+    only_child(Pid::from_child(&job.child))
+}
+
+fn only_child(parent: Pid) -> Pid {
+    let pid = parent.as_raw_nonzero();
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
     let only: Vec<i32> = children
         .split_whitespace()
@@ -174,6 +178,95 @@ fn a_commands_children_end_with_it_when_the_lock_is_lost() {
     assert_eq!(job.end(false).code, 7);
     let (pids, _) = read(&file);
     assert!(pids.iter().all(|pid| is_dead(*pid)), "{pids:?}");
+}
+
+/// A job that ignores TERM, and beats until it is killed.
+fn stubborn(testbed: &Testbed, options: &[&str]) -> (Job, PathBuf) {
+    let file = testbed.folder.path().join("beats");
+    std::fs::remove_file(&file).ok();
+    let script = format!("trap '' TERM; echo ready; {}", beats(&file));
+    let job = Job::start(testbed, &[options, &["--ttl", TTL]].concat(), &script);
+    until("it runs", || file.exists() && !read(&file).0.is_empty());
+    (job, file)
+}
+
+#[test]
+fn a_command_that_ignores_its_signal_is_gone_before_the_next_grant() {
+    let testbed = Testbed::new(1, 1);
+    testbed.configure(&testbed.urls(), 1, "shared_leases = true");
+    testbed.init();
+    for (options, signals) in [
+        (&["k", "--max-hold", "500ms"][..], &[][..]),
+        (&["k"], &[Signal::STOP]),
+        (&["k", "--shared"], &[Signal::STOP]),
+        // The lease ends in the 10 s that TERM allows.
+        (&["k"], &[Signal::TERM, Signal::STOP]),
+    ] {
+        let (job, file) = stubborn(&testbed, options);
+        for signal in signals {
+            job.signal(*signal);
+            // Lets `exec` forward the signal.
+            let (seen, pause) = (clock(), Duration::from_millis(200));
+            until("it beats on", || read(&file).1 > seen + pause);
+        }
+        let granted = next_holder(&testbed);
+        job.signal(Signal::CONT);
+        assert_eq!(job.end(false).code, 7, "{options:?} {signals:?}");
+        assert!(read(&file).1 < granted, "{options:?} {signals:?}");
+    }
+}
+
+#[test]
+fn a_longer_grace_applies_after_a_loss_and_keeps_the_key_as_long() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let began = clock();
+    let (job, file) = stubborn(&testbed, &["k", "--max-hold", "100ms", "--grace", "5s"]);
+    let granted = next_holder(&testbed);
+    assert_eq!(job.end(false).code, 7);
+    let last = read(&file).1;
+    assert!(began + Duration::from_secs(5) - EXIT_TIMEOUT < last && last < granted);
+    // A grace that `max_ttl` has no room for is no error.
+    let run = testbed.run(&["exec", "k", "--grace", "1h", "--", "true"]);
+    assert_eq!(run.code, 0, "{run:?}");
+}
+
+#[test]
+fn the_key_is_free_once_a_command_has_stopped_at_max_hold() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let run = testbed.run(&["exec", "k", "--max-hold", "100ms", "--", "sleep", "60"]);
+    assert_eq!((run.code, testbed.get(0, "k")), (7, None), "{run:?}");
+}
+
+#[test]
+fn after_any_signal_the_lock_is_kept_until_the_descendants_have_ended() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let file = testbed.folder.path().join("beats");
+    let step = format!("trap \"\" HUP USR1; echo ready; {}", beats(&file));
+    for (signal, shell) in [
+        (Signal::HUP, ""),
+        (Signal::USR1, "trap 'exit 0' USR1;"),
+        // Somebody else kills the shell.
+        (Signal::KILL, ""),
+    ] {
+        std::fs::remove_file(&file).ok();
+        let script = format!("{shell} sh -c '{step}' & wait");
+        let job = Job::start(&testbed, &["k", "--grace", "2s"], &script);
+        until("it runs", || file.exists() && !read(&file).0.is_empty());
+        let sent = clock();
+        if signal == Signal::KILL {
+            kill_process(only_child(supervisor(&job)), signal).unwrap();
+        } else {
+            job.signal(signal);
+        }
+        let granted = next_holder(&testbed);
+        job.end(false);
+        let (pids, last) = read(&file);
+        assert!(is_dead(pids[0]), "{signal:?}");
+        assert!(sent + EXIT_TIMEOUT < last && last < granted, "{signal:?}");
+    }
 }
 
 #[test]

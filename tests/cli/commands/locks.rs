@@ -39,7 +39,8 @@ fn locks_are_reported_with_holder_and_fence() {
         (&k["is_foreign"], &k["is_quorum"]),
         (&false.into(), &true.into())
     );
-    assert!(k["remaining_ms"].as_u64().unwrap() <= 1000, "{k}");
+    // The TTL and the lock delay.
+    assert!(k["remaining_ms"].as_u64().unwrap() <= 1_300, "{k}");
     assert_eq!(
         k["fence_at_most"].as_u64(),
         Some(fence),

@@ -110,7 +110,8 @@ fn it_shows_keys_and_what_the_nodes_do() {
         (&key["key"], &key["changes"]),
         (&options[0].into(), &0.into())
     );
-    assert!(key["remaining_ms"].as_u64().unwrap() <= 20_000, "{key}");
+    // The TTL and the lock delay.
+    assert!(key["remaining_ms"].as_u64().unwrap() <= 26_000, "{key}");
     assert_eq!(key["holders"].as_array().unwrap().len(), 1, "{key}");
     let owner = key["nodes"][0].clone();
     let waiting = testbed.command(&["exec", options[0], "--ttl", TTL, "--", "true"]);

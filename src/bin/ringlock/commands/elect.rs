@@ -15,7 +15,7 @@ use crate::output::Exit;
 /// The other candidates wait, and one takes over when the leader resigns, dies or is disconnected.
 ///
 /// This differs from exec in two ways. There is no time limit on waiting for the lock or on holding
-/// it. And if the lock is lost, the command receives --signal and has --grace to exit; ringlock
+/// it. And if the lock is lost, ringlock stops the command before another leader can start, and
 /// then waits to be elected again and restarts the command. When the command exits on its own, or
 /// after SIGTERM, SIGINT or SIGQUIT, ringlock exits too. While the cluster is unreachable, it keeps
 /// trying, and warns on standard error in every output format.
@@ -31,13 +31,13 @@ pub(crate) struct Options {
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
 
-    /// The lease TTL: how long there is no leader after the leader dies. The default is router.ttl.
+    /// The lease TTL. After the leader dies, there is none for up to 110% of this time and the lock
+    /// delay. The default is router.ttl.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     ttl: Option<Duration>,
 
-    /// How long to delay the next election after a leader's term expires. Set it to at least
-    /// --grace to give the command time to exit. Commands can still overlap, for example after a
-    /// forced release: only storage that checks RINGLOCK_FENCE is protected in every case.
+    /// How long to delay the next election after a leader's term expires, even if its command has
+    /// exited. Without it, the delay lasts only while the command runs: up to 30% of the TTL, or --grace.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     lock_delay: Option<Duration>,
 
@@ -45,9 +45,11 @@ pub(crate) struct Options {
     #[arg(long, default_value = "TERM", value_parser = signal_by_name)]
     signal: Signal,
 
-    /// How long the command has to exit after --signal or SIGTERM before it is killed.
-    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration)]
-    grace: Duration,
+    /// How long the command has to exit after --signal or SIGTERM before it is killed. The default is
+    /// 10s, but once the term has ended only 35% of the TTL. A time that you give applies there too, and
+    /// lengthens the lock delay, up to max_ttl minus the TTL.
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    grace: Option<Duration>,
 
     /// Initialize the cluster if no node serves a view, even if the configuration or RINGLOCK_INIT
     /// says never.

@@ -1,7 +1,9 @@
 //! `ringlock exec`: runs a command under a lock.
 
+mod clock;
 mod held;
 mod job;
+mod lock_delay;
 mod program;
 mod signals;
 pub(crate) mod supervisor;
@@ -17,6 +19,7 @@ use std::time::Duration;
 use clap::Args;
 use held::Held;
 use job::{End, Supervisor, has_terminal};
+use lock_delay::Times;
 use ringlock::{Config, Error, Init, Loss, Released, Router, parse_duration};
 use rustix::process::Signal;
 use serde::Serialize;
@@ -30,17 +33,19 @@ use crate::init_policy;
 use crate::key_text::KeyText;
 use crate::output::{Exit, Failure, Output, printable};
 
-/// Run a command while holding a lock, which is renewed for up to --max-hold (default 1h).
+const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+
+/// Run a command while holding a lock, which is renewed until the command ends.
 ///
 /// The command receives the fencing token in RINGLOCK_FENCE and the key in RINGLOCK_KEY. With
 /// --permits, it holds a semaphore permit instead of a lock, and receives the permit number in
 /// RINGLOCK_SLOT. The executable is looked up before the lock is acquired.
 ///
 /// SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the command; signals that
-/// are ignored when ringlock starts stay ignored. After SIGTERM the command has --grace to exit. If
-/// the lock is lost, the command receives --signal and has --grace to exit. After --grace it is
-/// killed. In both cases ringlock also waits for the command's descendants, and kills them after
-/// --grace.
+/// are ignored when ringlock starts stay ignored. After SIGTERM the command has --grace to exit, and is
+/// then killed. If the lock is lost, the command receives --signal, and is killed before the key can
+/// be granted again. After any signal, ringlock keeps the lock until the command's descendants have
+/// ended too, and kills them after --grace.
 ///
 /// If ringlock is killed, the command and its descendants are killed immediately. If ringlock is
 /// suspended, the command receives --signal when the lease expires. A process that started its own
@@ -70,7 +75,7 @@ pub(crate) struct Options {
     pub(crate) permits: Option<OsString>,
 
     /// How long to wait for the lock: 5, 0.5, 100ms, 1m; 0 tries once. The default is router.wait,
-    /// plus the startup wait of a cluster that is new or has lost its data. That startup wait can exceed
+    /// lengthened for a long lock delay, plus the startup wait of a cluster that is new or has lost its data. That startup wait can exceed
     /// a given wait by connect_timeout + 2s. If it was already over, finishing the startup may take
     /// up to 30s more.
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration)]
@@ -98,13 +103,13 @@ pub(crate) struct Options {
     #[arg(long, value_name = "CODE", default_value_t = Exit::Failed as u8)]
     pub(crate) failed_exit_code: u8,
 
-    /// The lease TTL. If ringlock dies, the lock stays held for up to 110% of this time. The default
-    /// is router.ttl.
+    /// The lease TTL. If ringlock dies, the lock stays held for up to 110% of this time and the lock
+    /// delay. The default is router.ttl.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
 
     /// The maximum hold time, after which the lock counts as lost and the command is stopped. The
-    /// default is router.max_hold, which is 1h unless you have set it.
+    /// default is router.max_hold, which is no limit unless you have set it.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
 
@@ -113,9 +118,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "permits")]
     pub(crate) at_least: Option<Duration>,
 
-    /// How long other clients must wait for the lock after its lease expires. Set it to at least
-    /// --grace to give the command time to exit. Commands can still overlap, for example after a
-    /// forced release: only storage that checks RINGLOCK_FENCE is protected in every case.
+    /// How long other clients must wait for the lock after its lease expires, even if the command has
+    /// exited. Without it, they wait only while the command runs: for up to 30% of the TTL, or --grace.
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "permits")]
     pub(crate) lock_delay: Option<Duration>,
 
@@ -127,9 +131,11 @@ pub(crate) struct Options {
     #[arg(long, default_value = "TERM", value_parser = signal_by_name)]
     pub(crate) signal: Signal,
 
-    /// How long the command has to exit after --signal or SIGTERM before it is killed.
-    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration)]
-    pub(crate) grace: Duration,
+    /// How long the command has to exit after --signal or SIGTERM before it is killed. The default is
+    /// 10s, but once the lease has ended only 35% of the TTL. A time that you give applies there too, and
+    /// lengthens the lock delay, up to max_ttl minus the TTL.
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) grace: Option<Duration>,
 
     /// Bootstrap the cluster if no node serves a view, even if the configuration or RINGLOCK_INIT
     /// says never.
@@ -164,6 +170,11 @@ impl Options {
     fn key(&self) -> &OsStr {
         let key = self.key.as_ref().or(self.permits.as_ref());
         key.map(OsString::as_os_str).unwrap_or_default()
+    }
+
+    /// How long the command has to exit while the key is still locked.
+    fn grace(&self) -> Duration {
+        self.grace.unwrap_or(DEFAULT_GRACE)
     }
 }
 
@@ -237,6 +248,7 @@ async fn attempt(
     }
     let wait = options.nonblock.then_some(Duration::ZERO).or(options.wait);
     let max_hold = options.max_hold.unwrap_or(config.router.max_hold);
+    let defaults = config.router.clone();
     // The process exits with its command, so there is no later caller to retain the lease for.
     config.router.retain = Duration::ZERO;
     config.retain.clear();
@@ -252,7 +264,8 @@ async fn attempt(
         signal = signals.end() => return Ok(ExitCode::from(killed_by(signal.as_raw()))),
     };
     loop {
-        let turn = run_round(options, &router, supervisor, &mut signals, output).await;
+        let times = Times::new(options, &defaults, router.view().max_ttl());
+        let turn = run_round(options, times, &router, supervisor, &mut signals, output).await;
         let is_next = options.run_mode == RunMode::Terms && !signals.exit_requested();
         if let Ok(RoundOutcome::Over { granted, lost, .. }) = &turn
             && let Some(lost) = lost.as_ref().filter(|_| is_next)
@@ -307,13 +320,14 @@ enum RoundOutcome {
 
 async fn run_round(
     options: &Options,
+    times: Times,
     router: &Router,
     supervisor: Supervisor,
     signals: &mut Signals,
     output: Output,
 ) -> Result<RoundOutcome, Failure> {
     let guard = tokio::select! {
-        locked = lock(options, router) => locked?,
+        locked = lock(options, times, router) => locked?,
         never = report_outages(options, router, output), if options.run_mode == RunMode::Terms => match never {},
         signal = signals.end() => return Ok(RoundOutcome::Signalled(signal)),
     };
@@ -392,9 +406,9 @@ fn report(
 
 /// Applies the options to a lock or permit builder; both have the same setters.
 macro_rules! with_options {
-    ($call:expr, $options:expr, $wait:expr) => {{
-        let mut call = $call.keep_alive();
-        if let Some(wait) = $wait {
+    ($call:expr, $options:expr, $times:expr) => {{
+        let mut call = $call.keep_alive().stop_time($times.lock_delay);
+        if let Some(wait) = $times.wait {
             call = call.wait(wait);
         }
         if let Some(ttl) = $options.ttl {
@@ -410,10 +424,9 @@ macro_rules! with_options {
     }};
 }
 
-async fn lock(options: &Options, router: &Router) -> Result<Held, Error> {
+async fn lock(options: &Options, times: Times, router: &Router) -> Result<Held, Error> {
     let key = options.key().as_bytes();
-    let is_single = options.nonblock || options.wait == Some(Duration::ZERO);
-    let wait = options.wait.filter(|_| !is_single);
+    let is_single = times.wait.is_none();
     if options.permits.is_some() {
         let permits = router.permits(key);
         let call = if is_single {
@@ -421,7 +434,7 @@ async fn lock(options: &Options, router: &Router) -> Result<Held, Error> {
         } else {
             permits.acquire()
         };
-        let permit = with_options!(call, options, wait).await?;
+        let permit = with_options!(call, options, times).await?;
         return Ok(Held::Permit(permit));
     }
     let mut call = if is_single {
@@ -434,7 +447,7 @@ async fn lock(options: &Options, router: &Router) -> Result<Held, Error> {
     }
     let call = call.at_least(options.at_least.unwrap_or_default());
     let call = call.grace(options.lock_delay.unwrap_or_default());
-    let guard = with_options!(call, options, wait).await?;
+    let guard = with_options!(call, options, times).await?;
     Ok(Held::Lock(guard))
 }
 

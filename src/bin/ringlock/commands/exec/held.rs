@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringlock::{Error, Guard, Instant, Loss, PermitGuard, Released};
 
-use super::supervisor::now;
+use super::clock::now;
 
 pub(super) enum Held {
     Lock(Guard),
@@ -39,6 +39,11 @@ impl Held {
     /// clock after a time adjustment.
     pub(super) fn valid_until(&self) -> Instant {
         now() + self.remaining()
+    }
+
+    /// Returns when the command must be gone, on the same clock.
+    pub(super) fn stop_by(&self) -> Instant {
+        now() + delegate!(self, time_to_stop)
     }
 
     pub(super) fn remaining(&self) -> Duration {

@@ -65,7 +65,7 @@ impl Supervisor {
         } else {
             getpgrp().as_raw_nonzero().get()
         };
-        let grace = u64::try_from(options.grace.as_millis()).unwrap_or(u64::MAX);
+        let grace = u64::try_from(options.grace().as_millis()).unwrap_or(u64::MAX);
         let mut command = Command::from(this_program()?);
         command
             .arg(SUPERVISOR)
@@ -98,6 +98,7 @@ impl Supervisor {
             Frame::Slot(slot.into()).write(&mut self.socket)?;
         }
         Frame::Until(held.valid_until()).write(&mut self.socket)?;
+        Frame::StopBy(held.stop_by()).write(&mut self.socket)?;
         let frames = queue(&self.socket)?;
         Ok(Job {
             supervisor: self,
@@ -144,6 +145,7 @@ impl Job {
                 },
                 reason = &mut lost, if loss.is_none() => {
                     loss = Some(reason);
+                    self.report(Frame::StopBy(held.stop_by()));
                     self.report(Frame::End(options.signal.as_raw()));
                 }
                 signal = signals.next() => self.forward_signal(signal),
@@ -153,6 +155,7 @@ impl Job {
                     // extended.
                     let pause = (held.remaining() / 4).clamp(shortest, longest);
                     self.report(Frame::Until(held.valid_until()));
+                    self.report(Frame::StopBy(held.stop_by()));
                     report_at = Instant::now() + pause;
                 }
             }
@@ -167,7 +170,9 @@ impl Job {
             // suspended and the lease expires.
             Signal::TSTP => {}
             // The terminal has sent these to the command as well.
-            Signal::INT | Signal::QUIT if !self.supervisor.is_group => {}
+            Signal::INT | Signal::QUIT if !self.supervisor.is_group => {
+                self.report(Frame::Interrupted)
+            }
             signal => self.report(Frame::Signal(signal.as_raw())),
         }
     }

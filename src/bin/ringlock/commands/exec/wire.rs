@@ -24,8 +24,13 @@ pub(super) enum Frame {
     Slot(i32),
     /// To the supervisor: the lease is valid until this instant.
     Until(Instant),
+    /// To the supervisor: the command and its descendants must be gone by this instant, because the
+    /// key can be granted again soon after.
+    StopBy(Instant),
     /// To the supervisor: forward this signal.
     Signal(i32),
+    /// To the supervisor: the terminal has sent the command a signal.
+    Interrupted,
     /// To the supervisor: terminate the command, starting with this signal.
     End(i32),
     /// From the supervisor: the process id of the command.
@@ -50,7 +55,9 @@ impl Frame {
             Self::Granted(fence) => (b'G', fence.to_be_bytes()),
             Self::Slot(slot) => (b'N', small(slot)),
             Self::Until(until) => (b'U', until.as_nanos().to_be_bytes()),
+            Self::StopBy(time) => (b'D', time.as_nanos().to_be_bytes()),
             Self::Signal(signal) => (b'S', small(signal)),
+            Self::Interrupted => (b'I', small(0)),
             Self::End(signal) => (b'E', small(signal)),
             Self::Started(pid) => (b'P', small(pid)),
             Self::Unstarted(error) => (b'F', small(error)),
@@ -70,7 +77,9 @@ impl Frame {
             b'G' => Self::Granted(u64::from_be_bytes(value)),
             b'N' => Self::Slot(small()?),
             b'U' => Self::Until(Instant::from_nanos(u64::from_be_bytes(value))),
+            b'D' => Self::StopBy(Instant::from_nanos(u64::from_be_bytes(value))),
             b'S' => Self::Signal(small()?),
+            b'I' => Self::Interrupted,
             b'E' => Self::End(small()?),
             b'P' => Self::Started(small()?),
             b'F' => Self::Unstarted(small()?),
@@ -181,7 +190,9 @@ mod tests {
         for frame in [
             Frame::Granted(u64::MAX),
             Frame::Until(Instant::MAX),
+            Frame::StopBy(Instant::from_nanos(7)),
             Frame::Signal(15),
+            Frame::Interrupted,
             Frame::End(10),
             Frame::Started(i32::MAX),
             Frame::Unstarted(2),
