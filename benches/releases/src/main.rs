@@ -21,7 +21,7 @@ use ringlock::{Init, Router, RouterBuilder};
 use ringlock_servers::process::{ServerProcess, free_port};
 use ringlock_servers::proxy::{Mode, Proxy};
 
-use crate::throughput::Pattern::{self, CancelsOnLoss, Contended, SelectsOnLost, Stream, Tasks};
+use crate::throughput::Pattern::{self, Contended, Guards, SelectsOnLost, Stream, Tasks, Yields};
 
 const HOST: &str = "127.0.0.1";
 
@@ -54,7 +54,7 @@ enum Load {
 const RATE: &str = "locks/s, µs of client CPU per lock";
 
 /// The name, the units, the servers, the rounds and the load of each scene.
-const SCENES: [(&str, &str, usize, usize, Load); 22] = [
+const SCENES: [(&str, &str, usize, usize, Load); 23] = [
     ("scope-1", RATE, 1, 7, Load::Scope(Tasks, 1)),
     ("scope-16", RATE, 1, 7, Load::Scope(Tasks, 16)),
     ("scope-256", RATE, 1, 7, Load::Scope(Tasks, 256)),
@@ -66,7 +66,8 @@ const SCENES: [(&str, &str, usize, usize, Load); 22] = [
     ("stream-quorum", RATE, 3, 5, Load::Scope(Stream, 256)),
     ("stream-sharded", RATE, 5, 5, Load::Sharded(Stream, 256)),
     ("lost-256", RATE, 1, 7, Load::Scope(SelectsOnLost, 256)),
-    ("cancel-256", RATE, 1, 7, Load::Scope(CancelsOnLoss, 256)),
+    ("yield-256", RATE, 1, 7, Load::Scope(Yields, 256)),
+    ("guard-256", RATE, 1, 7, Load::Scope(Guards, 256)),
     ("contended-256", RATE, 1, 7, Load::Scope(Contended, 256)),
     ("wait", "µs", 1, 5, Load::Wait),
     ("idle", "wake-ups/s", 1, 1, Load::Idle),

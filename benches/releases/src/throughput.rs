@@ -24,8 +24,10 @@ pub(crate) enum Pattern {
     Stream,
     /// Like `Tasks`, and the work is selected against `lost()`.
     SelectsOnLost,
-    /// Like `Tasks`, and the work yields once. Only the checkout sets `cancel_on_loss`.
-    CancelsOnLoss,
+    /// Like `Tasks`, and the work yields once, so that the scope watches its lease.
+    Yields,
+    /// Like `Tasks`, with a plain guard instead of `scope`.
+    Guards,
     /// Like `Tasks`, and all callers share their keys.
     Contended,
 }
@@ -61,15 +63,15 @@ impl Run {
             assert!(previous < fence, "a fencing token fell");
             resource.grants.fetch_add(1, Relaxed);
         };
-        #[cfg(feature = "latest")]
-        let call = match self.pattern {
-            Pattern::CancelsOnLoss => self.router.acquire(&resource.key).cancel_on_loss(),
-            _ => self.router.acquire(&resource.key),
-        };
-        #[cfg(not(feature = "latest"))]
         let call = self.router.acquire(&resource.key);
+        if self.pattern == Pattern::Guards {
+            let guard = call.await.unwrap();
+            write(&guard);
+            guard.release().await.unwrap();
+            return;
+        }
         let scope = call.scope(async |lease| {
-            if self.pattern == Pattern::CancelsOnLoss {
+            if self.pattern == Pattern::Yields {
                 tokio::task::yield_now().await;
             }
             if self.pattern == Pattern::SelectsOnLost {
