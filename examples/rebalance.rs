@@ -30,7 +30,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .await?;
 
     let orders: Vec<String> = (1..=1000).map(|order| format!("orders/{order}")).collect();
-    let held = router.acquire_all(&orders).keep_alive().await?;
+    let held = router.acquire_all(&orders).await?;
     println!("1000 locks are held on a, b and c\n");
 
     let rebalancer = router.rebalancer();

@@ -16,10 +16,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 const KEY: &str = "workers/newsletter";
 
-/// The grace period after a lost lease, which lets the worker's in-flight requests arrive before
-/// the next worker starts.
-const MARGIN: Duration = Duration::from_secs(1);
-
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let file = env::args().nth(1).unwrap_or("ringlock.toml".into());
@@ -32,35 +28,34 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         _ = interrupted.recv() => println!("stopped: interrupted"),
     }
     // Wait for the release to reach the servers, so that the next worker can start immediately.
-    router.graceful_shutdown(MARGIN).await;
+    router.graceful_shutdown(Duration::from_secs(1)).await;
     Ok(())
 }
 
 /// Works whenever this process holds the lock, until the job is done. If a server outage ends the
-/// lease, waits to acquire the lock again.
+/// lease, `scope` stops the work, and this waits to acquire the lock again.
 async fn take_turns(router: &Router) -> Result<(), Error> {
     loop {
         if let Ok(Some(held)) = router.inspect(KEY).await {
             println!("waiting: {} is working", held.holder);
         }
-        let lease = router
+        let turn = router
             .acquire(KEY)
             .wait(Duration::MAX)
-            .keep_alive()
-            .max_hold(Duration::MAX)
-            .grace(MARGIN)
-            .await?;
-        println!("working, with fence {}", lease.fence());
-        tokio::select! {
-            biased; // after a suspend, check the lease before doing more work
-            loss = lease.lost() => println!("stopped: {loss}"),
-            () = send_newsletter(lease.fence()) => return Ok(()),
+            .scope(async |lease| {
+                println!("working, with fence {}", lease.fence());
+                send_newsletter(lease.fence()).await;
+                Ok(())
+            });
+        match turn.await {
+            Err(Error::Lost { reason, .. }) => println!("stopped: {reason}"),
+            result => return result,
         }
     }
 }
 
 /// A placeholder for the real work. The storage should reject a fencing token lower than the
-/// highest it has seen, because a suspended process learns too late that it lost its lease.
+/// highest it has seen, because a request can arrive after its lease has ended.
 async fn send_newsletter(fence: Fence) {
     for letter in 1..=1000 {
         println!("letter {letter}, with fence {fence}");
