@@ -23,6 +23,10 @@
 # partitions, in rounds of about a minute. It keeps no history either. TORTURE_CLI adds a router of another
 # version.
 #
+# The preset `work` checks that no work runs beside the next holder, with the plainest calls and `ringlock exec`,
+# under pauses, freezes and partitions. Its control, `with`, must overlap. Its rounds take about 25 s, and `ci` begins
+# with one of them. It keeps no history.
+#
 # The deployment presets mix `ringlock exec` jobs and these events with kills, flushes,
 # pauses and network faults. They check exclusion, fence order and recovery at the end.
 #

@@ -12,6 +12,7 @@
 //! - `observations`, `continuity`, `orphans`: claims about the observed server state
 //! - `availability`: which requests are granted under which faults
 //! - `resumption`: grants resume after the last fault
+//! - `work`: no work runs beside the next holder, in the trials of [`crate::work`]
 //! - `verdicts`, `report`: the findings and their output
 
 mod availability;
@@ -36,6 +37,7 @@ mod tests;
 mod timeline;
 mod verdicts;
 mod waits;
+mod work;
 
 use std::collections::HashMap;
 
@@ -44,6 +46,7 @@ pub(crate) use crate::checker::resumption::bound as resumption_bound;
 use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::Verdicts;
 pub(crate) use crate::checker::verdicts::{Claim, Violation};
+pub(crate) use crate::checker::work::WorkReport;
 use crate::history::{Action, Record, Time};
 
 /// The maximum number of records per call that are printed with a violation.

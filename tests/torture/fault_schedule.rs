@@ -115,7 +115,7 @@ fn kinds(preset: Preset) -> &'static [Kind] {
             Kind::Pause,
         ],
         Preset::Rolling => &[Kind::Kill],
-        Preset::Service | Preset::Shards => &[],
+        Preset::Service | Preset::Shards | Preset::Work => &[],
         Preset::Majority => &[Kind::Stall, Kind::Cut, Kind::Freeze, Kind::Deaf],
         Preset::Failover
         | Preset::Sentinel

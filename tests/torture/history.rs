@@ -116,6 +116,16 @@ pub(crate) enum Action {
     /// `ringlock exec` was started for this request, with this configuration.
     Launched { call_id: CallId, setup: Setup },
 
+    // The trials of `crate::work`.
+    /// The work under `key` took a step, in a poll that began at `polled_at`.
+    Worked {
+        key: String,
+        form: Form,
+        polled_at: Time,
+    },
+    /// The first holders are about to be deposed; timestamped before the fault.
+    Deposing { ending: Ending },
+
     // The fenced resource.
     /// A write with this fence arrived and was taken, or refused as stale.
     /// `believed`: the holder had checked, and its lease was still valid.
@@ -195,6 +205,68 @@ pub(crate) enum Release {
     InTime,
     TooLate,
     Failed,
+}
+
+/// The call that protects some work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Form {
+    Scope,
+    Run,
+    /// The `scope` of a shared lock.
+    Shared,
+    /// The `scope` of `acquire_all`.
+    Set,
+    /// The `scope` of a semaphore with one permit.
+    Permit,
+    /// The `scope` of an election.
+    Election,
+    /// `ringlock exec`, with a command that ignores SIGTERM.
+    Exec,
+    /// A guard from `acquire`.
+    Guard,
+    /// The control: `with` runs its work to the end.
+    With,
+}
+
+impl Form {
+    pub(crate) const ALL: [Self; 9] = [
+        Self::Scope,
+        Self::Run,
+        Self::Shared,
+        Self::Set,
+        Self::Permit,
+        Self::Election,
+        Self::Exec,
+        Self::Guard,
+        Self::With,
+    ];
+}
+
+/// What makes working holders give way to the next ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Ending {
+    /// No fault: the work finishes after more than a TTL.
+    Release,
+    /// SIGSTOP of the holders.
+    Pause,
+    /// SIGSTOP of all servers.
+    Freeze,
+    /// The holders reach no server, while their successors do.
+    Partition,
+}
+
+impl Ending {
+    pub(crate) const ALL: [Self; 4] = [Self::Release, Self::Pause, Self::Freeze, Self::Partition];
+
+    /// Returns the forms that are tried. A guard cannot stop its holder's work after a fault, and
+    /// the control overlaps only after one.
+    pub(crate) fn forms(self) -> impl Iterator<Item = Form> {
+        let left_out = match self {
+            Self::Release => Form::With,
+            _ => Form::Guard,
+        };
+        Form::ALL.into_iter().filter(move |&form| form != left_out)
+    }
 }
 
 /// A fault.

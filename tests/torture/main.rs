@@ -36,6 +36,7 @@ mod settings;
 mod shards;
 mod supervisor;
 mod testbed;
+mod work;
 mod worker;
 mod workload;
 
@@ -47,6 +48,11 @@ fn one_run() {
     match settings.preset {
         settings::Preset::Service => service::run(&settings),
         settings::Preset::Shards => shards::run(&settings),
+        settings::Preset::Work => work::run(settings.seed, settings.length),
+        settings::Preset::Ci if !settings.is_again => {
+            work::run(settings.seed, std::time::Duration::ZERO);
+            supervisor::run(&settings);
+        }
         _ => supervisor::run(&settings),
     }
 }
@@ -68,4 +74,10 @@ fn the_process() {
 #[test]
 fn the_job() {
     deployment::run_job_command();
+}
+
+/// Not a test by itself, but every holder that [`work`] starts.
+#[test]
+fn the_holder() {
+    work::run_holder();
 }

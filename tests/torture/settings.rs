@@ -59,7 +59,7 @@ pub(crate) const SLEWS: [i64; 2] = [80_000, 500];
 /// Which faults there are, and how often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Preset {
-    /// All kinds, at a low rate.
+    /// All kinds, at a low rate, after one round of [`Self::Work`].
     Ci,
     Kills,
     Network,
@@ -88,9 +88,11 @@ pub(crate) enum Preset {
     Service,
     /// Automatic failover; see [`crate::shards`].
     Shards,
+    /// Work that outlasts its lease; see [`crate::work`].
+    Work,
 }
 
-const PRESETS: [(&str, Preset); 17] = [
+const PRESETS: [(&str, Preset); 18] = [
     ("ci", Preset::Ci),
     ("kills", Preset::Kills),
     ("network", Preset::Network),
@@ -108,6 +110,7 @@ const PRESETS: [(&str, Preset); 17] = [
     ("blackout", Preset::Blackout),
     ("service", Preset::Service),
     ("shards", Preset::Shards),
+    ("work", Preset::Work),
 ];
 
 impl Preset {

@@ -133,6 +133,8 @@ impl Counts {
             | Action::FaultEnded { .. }
             | Action::Limited { .. }
             | Action::Launched { .. }
+            | Action::Worked { .. }
+            | Action::Deposing { .. }
             | Action::Forgotten { .. }
             | Action::FaultsStopped
             | Action::FinalAcquire { .. } => {}

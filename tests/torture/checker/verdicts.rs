@@ -46,11 +46,14 @@ pub(crate) enum Claim {
     Resumption,
     /// In the end every pending operation completes.
     Liveness,
+    /// No work runs beside the next holder of its key.
+    Work,
     /// The history has enough coverage.
     Coverage,
 }
 
 impl Claim {
+    /// The claims about the workers' history. [`Self::Work`] has histories of its own.
     pub(crate) const ALL: [Self; 19] = [
         Self::Exclusion,
         Self::Permits,
