@@ -107,7 +107,10 @@ async fn a_wait_ends_in_time() {
     let next = other.acquire(KEY).wait(MINUTE).await.unwrap();
     assert_eq!(guard.loss(), Some(Loss::Expired));
     let took = begun.elapsed();
-    assert!(took >= 33 * SECOND && took <= 33 * SECOND + TIMER_MARGIN, "{took:?}");
+    assert!(
+        took >= 33 * SECOND && took <= 33 * SECOND + TIMER_MARGIN,
+        "{took:?}"
+    );
     assert_eq!(next.release().await.unwrap(), Released::InTime);
 }
 
