@@ -497,7 +497,7 @@ mod failure_detectors {
 
 /// Mutants of work whose lease is lost.
 mod stopping_work {
-    use crate::components::stopping_work::{Mutant, STOPPING, STOPPING_AT_MAX_HOLD, is_caught};
+    use crate::components::stopping_work::*;
 
     each_is_caught! { Mutant;
         with_a_release_at_the_loss: ReleasedAtLoss in STOPPING,
@@ -506,5 +506,7 @@ mod stopping_work {
         with_a_stop_that_counts_from_the_notice: StopCountsFromNotice in STOPPING,
         with_too_much_time_to_stop: StopsTooLate in STOPPING,
         with_a_key_that_outlasts_its_work: StopUnnoticed in STOPPING,
+        without_a_limit_after_a_short_extend: NoStopLimit in STOPPING_AFTER_SHORT_EXTEND,
+        without_a_limit_at_max_ttl: NoStopLimit in STOPPING_AT_MAX_TTL,
     }
 }

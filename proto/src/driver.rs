@@ -230,7 +230,8 @@ impl Driver {
                 let news = (Known { seen, vouching }, effects.missing);
                 let is_unconfirmed = lease.acknowledge(at, placement, news, now);
                 if let Some(Outcome::Extend(outcome)) = outcome {
-                    let lost = lease.extended(at, placement, outcome, now, random);
+                    let times = (self.machine.started_at(), now);
+                    let lost = lease.extended(at, placement, outcome, times, random);
                     self.end(lease, lost, now);
                 }
                 return is_unconfirmed;

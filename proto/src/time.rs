@@ -79,10 +79,22 @@ pub fn with_slew_margin(ttl: Duration) -> Duration {
     ttl.saturating_add(ttl / MAX_SLEW_DIVISOR)
 }
 
-/// Returns how long work may go on after a lease of `ttl` is lost (R6). That is half of the time by
-/// which the entries outlast the TTL, and the other half is left for the server's clock.
+/// Work may use half of the time by which the entries outlast the TTL. The other half is left for the
+/// server's clock.
+const STOP_MARGIN_DIVISOR: u32 = 2 * MAX_SLEW_DIVISOR;
+
+/// Returns how long work may go on after a lease of `ttl` is lost (R6).
 pub fn stop_margin(ttl: Duration) -> Duration {
-    ttl / (2 * MAX_SLEW_DIVISOR)
+    ttl / STOP_MARGIN_DIVISOR
+}
+
+/// Returns when work must have stopped under entries that were requested at `t0`, and are valid until
+/// `end` (R6). If a server loses them, the wait that replaces them covers only `max_ttl`.
+#[inline]
+pub(crate) fn stop_limit(t0: Instant, end: Instant, max_ttl: Duration) -> Instant {
+    let validity = end.as_nanos().saturating_sub(t0.as_nanos());
+    let margin = validity / u64::from(STOP_MARGIN_DIVISOR);
+    Instant::from_nanos(end.as_nanos().saturating_add(margin)).min(t0 + max_ttl)
 }
 
 /// Converts an entry's remaining server-side expiry to the remaining TTL, by removing the slew

@@ -2,14 +2,14 @@
 //!
 //! A tick is a fortieth of the TTL. Any step can be late: the timer, the work, an extend on its way to
 //! the node, and its reply. That covers a paused process, a frozen server and a partition. Another
-//! client can get the key whenever the node has no entry.
+//! client can get the key whenever the node has no entry, and after the wait for a node that has lost it.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::driver::{Action, Driver, EventContext};
-use ringlock_proto::lease::{Loss, Token};
+use ringlock_proto::lease::{Loss, Token, Ttl};
 use ringlock_proto::lease_record::reserve::Reserve;
 use ringlock_proto::lease_record::state::{
     Cleanup, Ending, KeepAlive, LeaseState, Terms, TimerAction,
@@ -20,13 +20,12 @@ use ringlock_proto::operation::acquire::Attempt;
 use ringlock_proto::operation::extend::Extend;
 use ringlock_proto::operation::machine::{Event, Step};
 use ringlock_proto::operation::running::Running;
-use ringlock_proto::time::Instant;
+use ringlock_proto::time::{Instant, stop_margin, with_drift_margin};
 use ringlock_ring::NodeIndex;
 use stateright::{Checker, Model, Property};
 
-use crate::engine::cluster::{given, key};
+use crate::engine::cluster::{ONE_NODE, Plan, key};
 use crate::engine::scenario::{at, ttl};
-use crate::scenarios::locking::SINGLE;
 
 const TICK: Duration = Duration::from_millis(25);
 const ALONE: &str = "no work runs while its key is free";
@@ -46,6 +45,8 @@ pub(crate) enum Mutant {
     StopCountsFromNotice,
     /// Work gets three times as long to stop.
     StopsTooLate,
+    /// The time to stop counts from the lease's end, whatever the last extend has asked for.
+    NoStopLimit,
     /// Nothing releases the entry when the work has stopped.
     StopUnnoticed,
 }
@@ -55,19 +56,35 @@ pub(crate) struct Scenario {
     max_hold: Duration,
     /// As for `exec`. More than one TTL exceeds the view's `max_ttl`.
     stop_time: Duration,
+    /// The TTL of the extend, in ticks. The lease's is 40.
+    extend_by: u32,
+    /// The view's `max_ttl`, in TTLs.
+    max_ttl: u8,
     mutant: Option<Mutant>,
 }
 
 pub(crate) const STOPPING: Scenario = Scenario {
     max_hold: Duration::MAX,
     stop_time: Duration::ZERO,
+    extend_by: 40,
+    max_ttl: 2,
     mutant: None,
+};
+
+pub(crate) const STOPPING_AFTER_SHORT_EXTEND: Scenario = Scenario {
+    extend_by: 10,
+    ..STOPPING
+};
+
+pub(crate) const STOPPING_AT_MAX_TTL: Scenario = Scenario {
+    max_ttl: 1,
+    ..STOPPING
 };
 
 pub(crate) const STOPPING_AT_MAX_HOLD: Scenario = Scenario {
     max_hold: Duration::from_millis(500),
     stop_time: Duration::from_secs(2),
-    mutant: None,
+    ..STOPPING
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -97,6 +114,13 @@ impl State {
         at(0) + self.tick * TICK
     }
 
+    /// The node may lose the entry at once, and then grants nothing for `max_ttl` (T3, P4).
+    fn write_entry(&mut self, ttl: Ttl) {
+        let wait = with_drift_margin(self.lease.base().at.max_ttl());
+        let until = self.now() + Duration::from_millis(ttl.kept_millis()).min(wait);
+        self.entry_until = self.entry_until.max(Some(until));
+    }
+
     fn is_locked(&self) -> bool {
         self.entry_until.is_some_and(|until| self.now() < until)
     }
@@ -105,7 +129,7 @@ impl State {
         let lease = &self.lease;
         (
             (
-                lease.valid_until(),
+                (lease.valid_until(), lease.stop_by()),
                 lease.ended(),
                 lease.kept_until(),
                 lease.awaits_holder(),
@@ -166,14 +190,14 @@ impl Scenario {
     }
 
     fn deliver(&self, state: &mut State) {
-        let (counter, now) = (1, state.now());
+        let counter = 1;
         match std::mem::replace(&mut state.exchange, Exchange::Over) {
             Exchange::Sent(step, Request::Acquire { ttl, .. }) => {
-                state.entry_until = Some(now + Duration::from_millis(ttl.kept_millis()));
+                state.write_entry(ttl);
                 state.exchange = Exchange::Answered(step, Reply::Granted { counter });
             }
             Exchange::Sent(step, Request::Extend { ttl, .. }) if state.is_locked() => {
-                state.entry_until = Some(now + Duration::from_millis(ttl.kept_millis()));
+                state.write_entry(ttl);
                 state.exchange = Exchange::Answered(step, Reply::Kept { counter });
             }
             Exchange::Sent(step, _) => state.exchange = Exchange::Answered(step, Reply::Lost(None)),
@@ -214,7 +238,9 @@ impl Scenario {
         self.end(state, None);
         let (now, mut stop_by) = (state.now(), state.lease.stop_by());
         let time_to_stop = stop_by.saturating_since(state.lease.valid_until());
-        if self.is(Mutant::StopsTooLate) {
+        if self.is(Mutant::NoStopLimit) {
+            stop_by = state.lease.valid_until() + stop_margin(40 * TICK);
+        } else if self.is(Mutant::StopsTooLate) {
             stop_by = stop_by + 2 * time_to_stop;
         } else if self.is(Mutant::StopCountsFromNotice) && state.lease.ended().is_some() {
             stop_by = *state.noticed_at.get_or_insert(now) + time_to_stop;
@@ -235,7 +261,12 @@ impl Model for Scenario {
     type Action = Move;
 
     fn init_states(&self) -> Vec<State> {
-        let view = given(&SINGLE).remove(0);
+        let plan = Plan {
+            max_ttl: self.max_ttl,
+            ..ONE_NODE
+        };
+        let nonces = plan.nonces(&plan, |_| "nonce".into());
+        let view = Arc::new(View::stable(1, plan.topology(), &nonces).unwrap());
         let reserve = Reserve::default().with_stop_time(self.stop_time);
         let terms = Terms {
             ttl: ttl(1, view.max_ttl()),
@@ -285,7 +316,8 @@ impl Model for Scenario {
             Move::Poll => self.poll(&mut next),
             Move::StartExtend => {
                 self.end(&mut next, None);
-                let (ttl, token) = (next.lease.terms().ttl, Token::new(1, None));
+                let ttl = Ttl::new(self.extend_by * TICK, Duration::MAX).unwrap();
+                let token = Token::new(1, None);
                 let params = next.lease.extend(None, (&key(), &token), ttl, state.now());
                 let extend = Extend::new(params.filter(|_| next.lease.is_held())?);
                 next.driver = Driver::new(Running::Extend(extend));
@@ -312,7 +344,12 @@ impl Model for Scenario {
 
 #[test]
 fn work_stops_before_its_key_is_free() {
-    for scenario in [STOPPING, STOPPING_AT_MAX_HOLD] {
+    for scenario in [
+        STOPPING,
+        STOPPING_AFTER_SHORT_EXTEND,
+        STOPPING_AT_MAX_TTL,
+        STOPPING_AT_MAX_HOLD,
+    ] {
         scenario.checker().spawn_bfs().join().assert_properties();
     }
 }

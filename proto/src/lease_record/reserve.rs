@@ -41,6 +41,11 @@ impl Reserve {
         self
     }
 
+    /// Returns how much more time than usual the holder wants to stop after a loss.
+    pub(super) fn time_to_stop(&self) -> Duration {
+        self.grace.max(self.stop_time)
+    }
+
     /// Returns by how much the entries' TTL exceeds that of a lease of `ttl`, if the cluster's
     /// maximum TTL is `max`.
     pub(super) fn extra_ttl(&self, ttl: Ttl, max: Duration) -> Duration {

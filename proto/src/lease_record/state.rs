@@ -43,7 +43,7 @@ use crate::operation::extend::{ExtendOutcome, ExtendParams};
 use crate::operation::known::Known;
 use crate::operation::machine::Refusal;
 use crate::quorum::{Placement, VoterSet};
-use crate::time::{Instant, MAX_SLEW_DIVISOR, stop_margin, subtract_grace};
+use crate::time::{Instant, MAX_SLEW_DIVISOR, stop_limit, stop_margin, subtract_grace};
 
 /// The shortest delay of a confirmation (X12). A lock that is released sooner costs no further
 /// request.
@@ -125,6 +125,8 @@ pub struct LeaseState<V> {
     record: LeaseRecord<V>,
     /// When the attempt began, or when the current holder reused the lease.
     began: Instant,
+    /// Until when the key is safe from other clients, even beyond the lease (R6).
+    stop_limit: Instant,
     /// How long the attempt took, in microseconds.
     rtt: u32,
     ended: Option<Loss>,
@@ -141,6 +143,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         Self {
             record: LeaseRecord::new(at, placement),
             began,
+            stop_limit: began,
             rtt: 0,
             ended: None,
             terms,
@@ -217,19 +220,17 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
     /// Returns when the work under a lease with keep-alive must have stopped, unless the lease is
     /// extended first (R6).
     pub fn stop_by(&self) -> Instant {
-        self.valid_until() + stop_margin(self.capped_ttl()) + self.extra_ttl(&self.base().at)
+        let reserve = self.terms.reserve.as_deref();
+        let wanted = stop_margin(self.terms.ttl.get())
+            + reserve.map_or(Duration::ZERO, Reserve::time_to_stop);
+        self.stop_limit.min(self.valid_until() + wanted)
     }
 
     /// Returns when the entries of the last successful acquire or extend are about to expire.
     fn entries_last_until(&self) -> Instant {
-        self.record.valid_until()
-            + self.capped_ttl() / MAX_SLEW_DIVISOR
-            + self.extra_ttl(&self.base().at)
-    }
-
-    /// Returns the TTL of the last successful acquire or extend, whose view may have shortened it.
-    fn capped_ttl(&self) -> Duration {
-        self.terms.ttl.get().min(self.base().at.view().max_ttl())
+        let at = &self.base().at;
+        let ttl = self.terms.ttl.get().min(at.view().max_ttl());
+        self.record.valid_until() + ttl / MAX_SLEW_DIVISOR + self.extra_ttl(at)
     }
 
     /// Returns by how much the entries' TTL exceeds the lease's in the view of `at`.
@@ -275,6 +276,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
             // own TTL.
             None => proved.min(ttl.valid_until(self.began)),
         };
+        self.stop_limit = stop_limit(self.began, proved, self.base().at.view().max_ttl());
         self.record.granted(grant.fences, until, grant.known);
         let trip = now.saturating_since(self.began).as_micros();
         self.rtt = u32::try_from(trip).unwrap_or(u32::MAX);
@@ -450,14 +452,14 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         ttl.filter(|_| self.needs_confirmation())
     }
 
-    /// Records the outcome of an extend in the view `at`. If the lease is lost, returns the reason,
-    /// and the caller must [end](Self::end) the lease.
+    /// Records the outcome of an extend that began at `t0` in the view `at`. If the lease is lost,
+    /// returns the reason, and the caller must [end](Self::end) the lease.
     pub(crate) fn extended(
         &mut self,
         at: &V,
         placement: &Placement,
         outcome: &ExtendOutcome,
-        now: Instant,
+        (t0, now): (Instant, Instant),
         random: f64,
     ) -> Option<Loss> {
         match outcome {
@@ -465,6 +467,8 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
             // another extend found it lost.
             ExtendOutcome::Extended(_) if self.ended.is_some() => {}
             ExtendOutcome::Extended(until) => {
+                let limit = stop_limit(t0, *until, at.view().max_ttl());
+                self.stop_limit = self.stop_limit.max(limit);
                 let until = subtract_grace(*until, self.extra_ttl(at));
                 self.record.extended(at, placement, until, now);
                 if let (Some(renewals), Some(keep)) = (&mut self.renewals, self.terms.keep_alive) {
@@ -699,7 +703,7 @@ mod tests {
             (old.at, old.placement, None),
             (new, second.unwrap().placement, Some(TimerAction::Extend)),
         ] {
-            lease_state.extended(&at, &placement, &failed, now, 0.0);
+            lease_state.extended(&at, &placement, &failed, (now, now), 0.0);
             now = lease_state.wake_at(now).unwrap();
             assert_eq!(lease_state.take_due(now, SECOND), due);
         }
@@ -717,19 +721,19 @@ mod tests {
         let renewal = lease_state.next_event(T0 + SECOND);
         assert!(renewal < T0 + SECOND);
         assert_eq!(
-            lease_state.extended(&at, &placement, &extended, renewal, 0.0),
+            lease_state.extended(&at, &placement, &extended, (renewal, renewal), 0.0),
             None
         );
         assert_eq!(lease_state.valid_until(), T0 + 2 * SECOND);
         let lost = ExtendOutcome::Lost {
             refusals: Vec::new(),
         };
-        let why = lease_state.extended(&at, &placement, &lost, renewal, 0.0);
+        let why = lease_state.extended(&at, &placement, &lost, (renewal, renewal), 0.0);
         assert_eq!(why, Some(Loss::Gone));
         lease_state.end(why, renewal);
         let extended = ExtendOutcome::Extended(T0 + 3 * SECOND);
         assert_eq!(
-            lease_state.extended(&at, &placement, &extended, renewal, 0.0),
+            lease_state.extended(&at, &placement, &extended, (renewal, renewal), 0.0),
             None
         );
         assert_eq!(lease_state.record().valid_until(), T0 + 2 * SECOND);

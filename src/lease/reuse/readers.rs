@@ -123,29 +123,28 @@ impl SharedKey {
             let (granted_at, valid_until, keep_alive) = lease.read(|lease_state| {
                 (
                     lease_state.granted_at(),
-                    lease_state.record().valid_until(),
+                    lease_state.valid_until(),
                     lease_state.terms().keep_alive,
                 )
             });
             let has_waited = terms.called_at <= granted_at;
             // A lease capped at `max_ttl` has no extra time for joining, so readers that waited for
-            // the grant accept a shorter TTL. So do readers whose lease will be renewed.
-            let min = if has_waited || keep_alive.is_some() {
+            // the grant accept a shorter TTL.
+            let min = if has_waited {
                 terms.ttl.get() - terms.ttl.get() / JOIN_WINDOW_DIVISOR
             } else {
                 terms.ttl.get()
             };
-            let has_same_limit = match (terms.kept_until, keep_alive) {
+            let lasts = match (terms.kept_until, keep_alive) {
                 (Some(until), Some(kept)) => {
                     let max_hold = until.saturating_since(now);
                     let slack = (terms.ttl.get() / JOIN_WINDOW_DIVISOR)
                         .min(max_hold / MAX_HOLD_SLACK_DIVISOR);
                     (until - slack..=until).contains(&kept.until)
                 }
-                (None, None) => true,
+                (None, None) => valid_until >= end_of(now, min),
                 _ => false,
             };
-            let lasts = has_same_limit && valid_until >= end_of(now, min);
             let is_open =
                 has_waited || !terms.is_wanted && offer.is_open(&lease, terms.max_local_handoffs);
             if !lasts || !is_open {
