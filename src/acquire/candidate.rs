@@ -102,10 +102,9 @@ impl AcquireCall<'_> {
         Ttl::new(life, MAX_INTENT_TTL).map_or(Mode::Exclusive, Mode::Intent)
     }
 
-    /// Returns the extra TTL of a shared lease, during which other readers can join it. A lease with a
-    /// reserve gets none: together they would outlast the default wait after a crash.
+    /// Returns the extra TTL of a shared lease, during which other readers can join it.
     fn time_to_join(&self) -> Duration {
-        if self.call.is_shared() && !self.call.rare().has_reserve() {
+        if self.call.is_shared() {
             self.limits.ttl.get() / JOIN_WINDOW_DIVISOR
         } else {
             Duration::ZERO

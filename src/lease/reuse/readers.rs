@@ -138,9 +138,10 @@ impl SharedKey {
             let lasts = match (terms.kept_until, keep_alive) {
                 (Some(until), Some(kept)) => {
                     let max_hold = until.saturating_since(now);
-                    let slack = (terms.ttl.get() / JOIN_WINDOW_DIVISOR)
-                        .min(max_hold / MAX_HOLD_SLACK_DIVISOR);
-                    (until - slack..=until).contains(&kept.until)
+                    let window = terms.ttl.get() / JOIN_WINDOW_DIVISOR;
+                    let slack = window.min(max_hold / MAX_HOLD_SLACK_DIVISOR);
+                    // An older lease may be gone from the nodes, or be missing its renewals.
+                    now <= granted_at + window && (until - slack..=until).contains(&kept.until)
                 }
                 (None, None) => valid_until >= end_of(now, min),
                 _ => false,

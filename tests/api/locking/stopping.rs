@@ -24,16 +24,18 @@ enum Kind {
     Set,
     LargeSet,
     Permit,
+    PermitRun,
     Election,
 }
 
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 8] = [
     Kind::Scope,
     Kind::Run,
     Kind::Reader,
     Kind::Set,
     Kind::LargeSet,
     Kind::Permit,
+    Kind::PermitRun,
     Kind::Election,
 ];
 
@@ -58,8 +60,20 @@ impl Kind {
                     .scope(async |_| work.await)
                     .await
             }
-            Self::LargeSet => router.acquire_all(many).scope(async |_| work.await).await,
+            Self::LargeSet => {
+                router
+                    .acquire_all(many)
+                    .run(async |_| Ok(work.await?))
+                    .await
+            }
             Self::Permit => router.permits(KEY).scope(async |_| work.await).await,
+            Self::PermitRun => {
+                router
+                    .permits(KEY)
+                    .acquire()
+                    .run(async |_| Ok(work.await?))
+                    .await
+            }
             Self::Election => router.election(KEY).scope("", async |_| work.await).await,
         }
     }
@@ -67,7 +81,9 @@ impl Kind {
     /// Returns when a caller that conflicts with this kind has got the key.
     async fn next_grant(self, router: &Router) -> Instant {
         match self {
-            Self::Permit => drop(router.permits(KEY).acquire().wait(9 * TTL).await.unwrap()),
+            Self::Permit | Self::PermitRun => {
+                drop(router.permits(KEY).acquire().wait(9 * TTL).await.unwrap())
+            }
             _ => drop(router.acquire(KEY).wait(9 * TTL).await.unwrap()),
         }
         Instant::now()
@@ -120,6 +136,28 @@ async fn work_stops_before_the_next_grant_however_long_an_outage_lasts() {
         let overlap = last.checked_duration_since(granted);
         assert_eq!(overlap, None, "{kind:?} after {outage:?}");
         assert!(last > began + TTL, "{kind:?} had no time to stop");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_time_to_stop_ends_with_the_last_extend_and_within_max_ttl() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let router = cluster.router(1).await;
+    // The wait after a data loss covers `max_ttl`, and an entry outlasts its last TTL by a tenth.
+    for (key, ttl, extends, limit) in [("a", 3 * TTL, 0, 3 * TTL), ("b", TTL, 20, ms(2_100))] {
+        let (last, extended) = (Mutex::new(Instant::now()), Mutex::new(Instant::now()));
+        let work = router.acquire(key).ttl(ttl).scope(async |lease| {
+            for _ in 0..extends {
+                sleep(ms(500)).await;
+                lease.extend_to(ms(2_000)).await?;
+                *extended.lock() = Instant::now();
+            }
+            cluster.nodes[0].stop();
+            Ok(step(&last).await)
+        });
+        assert_eq!(reason(work.await), Loss::Expired);
+        assert!(*last.lock() < *extended.lock() + limit, "{ttl:?}");
+        cluster.nodes[0].start();
     }
 }
 
@@ -231,12 +269,14 @@ async fn a_guard_is_renewed_for_as_long_as_it_exists_unless_it_names_a_ttl() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_does_not_join_a_renewed_lease_that_is_about_to_expire() {
+async fn a_reader_joins_a_renewed_lease_only_in_its_first_quarter() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;
     let _first = router.acquire(KEY).shared().await.unwrap();
     cluster.nodes[0].stop();
-    sleep(TTL).await;
+    sleep(TTL / 4 - STEP).await;
+    drop(router.try_acquire(KEY).shared().await.unwrap());
+    sleep(2 * STEP).await;
     let error = router.try_acquire(KEY).shared().await.unwrap_err();
     assert!(error.is_transient() && !error.is_contention(), "{error}");
 }
