@@ -269,6 +269,26 @@ fn after_any_signal_the_lock_is_kept_until_the_descendants_have_ended() {
     }
 }
 
+/// A service manager signals every process, and the command may be the first to react.
+#[test]
+fn a_signal_that_exec_handles_after_the_commands_exit_still_covers_the_descendants() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let file = testbed.folder.path().join("beats");
+    let step = format!("trap \"\" TERM; echo ready; {}", beats(&file));
+    let script = format!("trap 'exit 0' TERM; sh -c '{step}' & wait");
+    let job = Job::start(&testbed, &["k", "--grace", "1s"], &script);
+    until("it runs", || file.exists() && !read(&file).0.is_empty());
+    let command = only_child(supervisor(&job));
+    job.signal(Signal::STOP);
+    job.signal(Signal::TERM);
+    kill_process(command, Signal::TERM).unwrap();
+    until("the command has exited", || is_dead(command));
+    job.signal(Signal::CONT);
+    job.end(false);
+    assert!(is_dead(read(&file).0[0]));
+}
+
 #[test]
 fn what_a_command_leaves_running_is_left_untouched() {
     let testbed = Testbed::new(1, 1);

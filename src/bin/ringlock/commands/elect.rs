@@ -15,8 +15,8 @@ use crate::output::Exit;
 /// The other candidates wait, and one takes over when the leader resigns, dies or is disconnected.
 ///
 /// This differs from exec in two ways. There is no time limit on waiting for the lock or on holding
-/// it. And if the lock is lost, ringlock stops the command before another leader can start, and
-/// then waits to be elected again and restarts the command. When the command exits on its own, or
+/// it. And if the lock is lost, ringlock stops the command, waits to be elected again, and restarts
+/// it. Only after a forced release can the next leader start before the command has stopped. When the command exits on its own, or
 /// after SIGTERM, SIGINT or SIGQUIT, ringlock exits too. While the cluster is unreachable, it keeps
 /// trying, and warns on standard error in every output format.
 ///
@@ -37,7 +37,7 @@ pub(crate) struct Options {
     ttl: Option<Duration>,
 
     /// How long to delay the next election after a leader's term expires, even if its command has
-    /// exited. Without it, the delay lasts only while the command runs: up to 30% of the TTL, or --grace.
+    /// exited. While it runs, the delay is up to 30% of the TTL, or --grace, in any case.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     lock_delay: Option<Duration>,
 
@@ -46,8 +46,8 @@ pub(crate) struct Options {
     signal: Signal,
 
     /// How long the command has to exit after --signal or SIGTERM before it is killed. The default is
-    /// 10s, but once the term has ended only 35% of the TTL. A time that you give applies there too, and
-    /// lengthens the lock delay, up to max_ttl minus the TTL.
+    /// 10s, but once the term has ended only the lock delay and 5% of the TTL: usually 3.5s. A time that you
+    /// give becomes the lock delay. The command is always killed within max_ttl of the last renewal.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     grace: Option<Duration>,
 

@@ -35,6 +35,9 @@ use crate::output::{Exit, Failure, Output, printable};
 
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
+/// How long a deposed leader holds back, so that a waiting candidate gets the key that it has released.
+const NEXT_TERM_DELAY: Duration = Duration::from_millis(250);
+
 /// Run a command while holding a lock, which is renewed until the command ends.
 ///
 /// The command receives the fencing token in RINGLOCK_FENCE and the key in RINGLOCK_KEY. With
@@ -44,8 +47,8 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 /// SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the command; signals that
 /// are ignored when ringlock starts stay ignored. After SIGTERM the command has --grace to exit, and is
 /// then killed. If the lock is lost, the command receives --signal, and is killed before the key can
-/// be granted again. After any signal, ringlock keeps the lock until the command's descendants have
-/// ended too, and kills them after --grace.
+/// be granted again, unless the key was released by force. After any signal, ringlock keeps the lock
+/// until the command's descendants have ended too, and kills them after --grace.
 ///
 /// If ringlock is killed, the command and its descendants are killed immediately. If ringlock is
 /// suspended, the command receives --signal when the lease expires. A process that started its own
@@ -75,9 +78,9 @@ pub(crate) struct Options {
     pub(crate) permits: Option<OsString>,
 
     /// How long to wait for the lock: 5, 0.5, 100ms, 1m; 0 tries once. The default is router.wait,
-    /// lengthened for a long lock delay, plus the startup wait of a cluster that is new or has lost its data. That startup wait can exceed
-    /// a given wait by connect_timeout + 2s. If it was already over, finishing the startup may take
-    /// up to 30s more.
+    /// lengthened for a long lock delay, plus the startup wait of a cluster that is new or has lost its
+    /// data. That startup wait can exceed a given wait by connect_timeout + 2s. If it was already over,
+    /// finishing the startup may take up to 30s more.
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
 
@@ -119,7 +122,7 @@ pub(crate) struct Options {
     pub(crate) at_least: Option<Duration>,
 
     /// How long other clients must wait for the lock after its lease expires, even if the command has
-    /// exited. Without it, they wait only while the command runs: for up to 30% of the TTL, or --grace.
+    /// exited. While it runs, they wait for up to 30% of the TTL (5% with --shared), or --grace, in any case.
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "permits")]
     pub(crate) lock_delay: Option<Duration>,
 
@@ -132,8 +135,8 @@ pub(crate) struct Options {
     pub(crate) signal: Signal,
 
     /// How long the command has to exit after --signal or SIGTERM before it is killed. The default is
-    /// 10s, but once the lease has ended only 35% of the TTL. A time that you give applies there too, and
-    /// lengthens the lock delay, up to max_ttl minus the TTL.
+    /// 10s, but once the lease has ended only the lock delay and 5% of the TTL: usually 3.5s. A time that you
+    /// give becomes the lock delay. The command is always killed within max_ttl of the last renewal.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
 
@@ -275,6 +278,7 @@ async fn attempt(
                 "term {fence} of {key} has ended: {lost}; waiting to be elected again"
             ));
             supervisor = Supervisor::spawn(options, is_group, output)?;
+            tokio::time::sleep(NEXT_TERM_DELAY).await;
             continue;
         }
         // Release any entries left by the attempts before the process exits.

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use rustix::process::{
     Pid, Signal, WaitOptions, getpgrp, kill_process, kill_process_group, test_kill_process,
     test_kill_process_group,
@@ -140,6 +141,7 @@ impl Job {
                     Some(Frame::Lapsed) => {
                         lapsed = Some("it was not extended in time".to_owned());
                     }
+                    Some(Frame::SignalCheck) => self.check_signals(signals).await,
                     Some(_) => {}
                     None => return Err(self.kill(held).await),
                 },
@@ -162,6 +164,16 @@ impl Job {
         };
         let loss = loss.or(held.loss()).map(|loss| loss.to_string());
         Ok((end, loss.or(lapsed)))
+    }
+
+    /// Reports every signal that has arrived, and then that there are no more.
+    async fn check_signals(&mut self, signals: &mut Signals) {
+        // The runtime reads the signal handlers' pipe before it resumes this task.
+        tokio::task::yield_now().await;
+        while let Some(signal) = signals.next().now_or_never() {
+            self.forward_signal(signal);
+        }
+        self.report(Frame::SignalCheck);
     }
 
     fn forward_signal(&mut self, signal: Signal) {

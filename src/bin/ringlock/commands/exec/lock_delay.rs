@@ -19,14 +19,17 @@ pub(super) struct Times {
 impl Times {
     pub(super) fn new(options: &Options, defaults: &RouterConfig, max_ttl: Duration) -> Self {
         let ttl = options.ttl.unwrap_or(defaults.ttl).min(max_ttl);
-        // With 30 %, a wait of 1.5 times the TTL still outlasts a crashed holder.
-        let lock_delay = (options.grace.max(options.lock_delay)).unwrap_or(ttl * 3 / 10);
+        // A reader's lease is a quarter longer than its TTL.
+        let lease = if options.shared { ttl + ttl / 4 } else { ttl };
+        // With 130 % in all, a wait of 1.5 times the TTL still outlasts a crashed holder.
+        let to_stop = options.grace.unwrap_or(ttl * 13 / 10 - lease);
+        let lock_delay = to_stop.max(options.lock_delay.unwrap_or_default());
         let wait = match options.wait {
             _ if options.nonblock => None,
             Some(wait) => Some(wait).filter(|it| !it.is_zero()),
             // A default that outlasts a crashed holder's TTL must also outlast its lock delay.
             None if defaults.wait > with_slew_margin(ttl) => {
-                let entries = with_slew_margin(ttl.saturating_add(lock_delay).min(max_ttl));
+                let entries = with_slew_margin(lease.saturating_add(lock_delay).min(max_ttl));
                 Some(defaults.wait.max(entries + stop_margin(ttl)))
             }
             None => Some(defaults.wait),
@@ -47,6 +50,9 @@ mod tests {
         for (arguments, default_wait, lock_delay, wait) in [
             ("", 15_000, 3_000, Some(15_000)),
             ("--grace 1s", 15_000, 1_000, Some(15_000)),
+            ("--lock-delay 1s", 15_000, 3_000, Some(15_000)),
+            ("--shared", 15_000, 500, Some(15_000)),
+            ("--shared --grace 10s", 15_000, 10_000, Some(25_250)),
             ("--grace 10s", 15_000, 10_000, Some(22_500)),
             ("--grace 1s --lock-delay 10s", 15_000, 10_000, Some(22_500)),
             ("--grace 60s", 15_000, 60_000, Some(33_500)),

@@ -140,6 +140,9 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
     let mut report = queue(&report)?;
     let mut command = SupervisedCommand::new(options, pid, until, stop_by);
     let status = command.wait(&mut orders, &mut child_signal).await;
+    if Frame::SignalCheck.write(&mut socket).is_ok() {
+        command.await_signal_check(&mut orders).await;
+    }
     command.wait_for_descendants(&mut orders).await;
     let Some(status) = status else {
         return Ok(ExitCode::SUCCESS);

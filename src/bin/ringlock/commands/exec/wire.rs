@@ -31,6 +31,8 @@ pub(super) enum Frame {
     Signal(i32),
     /// To the supervisor: the terminal has sent the command a signal.
     Interrupted,
+    /// From the supervisor: the command has ended. Back to it: every earlier signal is reported.
+    SignalCheck,
     /// To the supervisor: terminate the command, starting with this signal.
     End(i32),
     /// From the supervisor: the process id of the command.
@@ -58,6 +60,7 @@ impl Frame {
             Self::StopBy(time) => (b'D', time.as_nanos().to_be_bytes()),
             Self::Signal(signal) => (b'S', small(signal)),
             Self::Interrupted => (b'I', small(0)),
+            Self::SignalCheck => (b'C', small(0)),
             Self::End(signal) => (b'E', small(signal)),
             Self::Started(pid) => (b'P', small(pid)),
             Self::Unstarted(error) => (b'F', small(error)),
@@ -80,6 +83,7 @@ impl Frame {
             b'D' => Self::StopBy(Instant::from_nanos(u64::from_be_bytes(value))),
             b'S' => Self::Signal(small()?),
             b'I' => Self::Interrupted,
+            b'C' => Self::SignalCheck,
             b'E' => Self::End(small()?),
             b'P' => Self::Started(small()?),
             b'F' => Self::Unstarted(small()?),
@@ -193,6 +197,7 @@ mod tests {
             Frame::StopBy(Instant::from_nanos(7)),
             Frame::Signal(15),
             Frame::Interrupted,
+            Frame::SignalCheck,
             Frame::End(10),
             Frame::Started(i32::MAX),
             Frame::Unstarted(2),

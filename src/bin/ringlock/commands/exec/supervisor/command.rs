@@ -89,12 +89,25 @@ impl SupervisedCommand {
         self.status
     }
 
+    /// Waits until `exec` has reported the signals that it received before the command ended. A terminal
+    /// or a service manager signals both, and the command may react first.
+    pub(super) async fn await_signal_check(&mut self, orders: &mut mpsc::Receiver<Frame>) {
+        loop {
+            tokio::select! {
+                biased;
+                order = orders.recv() => match order {
+                    Some(Frame::SignalCheck) | None => return,
+                    Some(order) => self.handle_frame(order),
+                },
+                () = sleep_until(self.next_deadline()) => return,
+            }
+        }
+    }
+
     /// If a signal may have ended the command, waits for its descendants to exit, and kills any that
     /// outlive the grace period. Otherwise a script's current step would run beside the next holder.
     /// [`KILL_TIMEOUT`] bounds the wait.
     pub(super) async fn wait_for_descendants(&mut self, orders: &mut mpsc::Receiver<Frame>) {
-        // The terminal's signal can end the command before `exec` has reported it.
-        self.catch_up(orders).await;
         if self.kill_at.is_none() {
             if !self.is_signaled && self.status.is_some_and(WaitStatus::exited) {
                 return;
