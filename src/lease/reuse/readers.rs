@@ -141,7 +141,9 @@ impl SharedKey {
                     let window = terms.ttl.get() / JOIN_WINDOW_DIVISOR;
                     let slack = window.min(max_hold / MAX_HOLD_SLACK_DIVISOR);
                     // An older lease may be gone from the nodes, or be missing its renewals.
-                    now <= granted_at + window && (until - slack..=until).contains(&kept.until)
+                    now <= granted_at + window
+                        && lease.ttl.get() >= terms.ttl.get()
+                        && (until - slack..=until).contains(&kept.until)
                 }
                 (None, None) => valid_until >= end_of(now, min),
                 _ => false,

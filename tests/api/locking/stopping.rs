@@ -272,6 +272,10 @@ async fn a_guard_is_renewed_for_as_long_as_it_exists_unless_it_names_a_ttl() {
 async fn a_reader_joins_a_renewed_lease_only_in_its_first_quarter() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;
+    let brief = router.acquire("b").shared().ttl(TTL / 10).keep_alive();
+    let _brief = brief.await.unwrap();
+    let plain = router.acquire("b").shared().await.unwrap();
+    assert!(plain.remaining() > TTL, "it has joined a shorter lease");
     let _first = router.acquire(KEY).shared().await.unwrap();
     cluster.nodes[0].stop();
     sleep(TTL / 4 - STEP).await;

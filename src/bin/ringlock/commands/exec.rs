@@ -136,7 +136,7 @@ pub(crate) struct Options {
 
     /// How long the command has to exit after --signal or SIGTERM before it is killed. The default is
     /// 10s, but once the lease has ended only the lock delay and 5% of the TTL: usually 3.5s. A time that you
-    /// give becomes the lock delay. The command is always killed within max_ttl of the last renewal.
+    /// give sets the lock delay too. The command is always killed within max_ttl of the last renewal.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
 
