@@ -42,7 +42,10 @@ const KINDS: [Kind; 8] = [
 impl Kind {
     /// Runs `work` under the plainest call of this kind.
     async fn scope(self, router: &Router, work: impl Future<Output = ()>) -> Result<(), Error> {
-        let work = async { Ok(work.await) };
+        let work = async {
+            work.await;
+            Ok(())
+        };
         let many = (0..20).map(|it| it.to_string()).chain([KEY.into()]);
         match self {
             Self::Scope => router.scope(KEY, async |_| work.await).await,
@@ -91,7 +94,7 @@ impl Kind {
 }
 
 /// Records the time of each step, for ever.
-async fn step(last: &Mutex<Instant>) {
+async fn step(last: &Mutex<Instant>) -> Result<(), Error> {
     loop {
         *last.lock() = Instant::now();
         sleep(STEP).await;
@@ -124,13 +127,16 @@ async fn work_stops_before_the_next_grant_however_long_an_outage_lasts() {
             } else {
                 0
             });
-        let (result, granted) = tokio::join!(kind.scope(&holder, step(&last)), async {
-            sleep(STEP).await;
-            cluster.nodes[0].stop();
-            sleep(outage).await;
-            cluster.nodes[0].start();
-            kind.next_grant(&rival).await
-        });
+        let (result, granted) = tokio::join!(
+            kind.scope(&holder, async { step(&last).await.unwrap() }),
+            async {
+                sleep(STEP).await;
+                cluster.nodes[0].stop();
+                sleep(outage).await;
+                cluster.nodes[0].start();
+                kind.next_grant(&rival).await
+            }
+        );
         assert_eq!(reason(result), Loss::Expired, "{kind:?}");
         let last = *last.lock();
         let overlap = last.checked_duration_since(granted);
@@ -153,7 +159,7 @@ async fn the_time_to_stop_ends_with_the_last_extend_and_within_max_ttl() {
                 *extended.lock() = Instant::now();
             }
             cluster.nodes[0].stop();
-            Ok(step(&last).await)
+            step(&last).await
         });
         assert_eq!(reason(work.await), Loss::Expired);
         assert!(*last.lock() < *extended.lock() + limit, "{ttl:?}");
@@ -184,7 +190,7 @@ async fn work_gets_a_twentieth_of_the_ttl_and_its_grace_and_then_frees_the_key()
     for grace in [Duration::ZERO, 2 * TTL] {
         let (began, last) = (Instant::now(), Mutex::new(Instant::now()));
         let call = holder.acquire(KEY).max_hold(3 * TTL).grace(grace);
-        let work = call.scope(async |_| Ok(step(&last).await));
+        let work = call.scope(async |_| step(&last).await);
         let (result, granted) = tokio::join!(work, async {
             sleep(STEP).await;
             Kind::Scope.next_grant(&rival).await
