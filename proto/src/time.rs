@@ -53,7 +53,7 @@ impl Sub<Duration> for Instant {
 }
 
 #[inline]
-fn nanos(span: Duration) -> u64 {
+pub(crate) fn nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }
 

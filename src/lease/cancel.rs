@@ -43,13 +43,14 @@ pub(crate) fn unless_lost<F: Future>(
     let mut watch = Watch::Unstarted;
     poll_fn(move |context| {
         // Before the work, which may be the first to wake up after a pause of the process.
-        if let Poll::Ready(lost) = watch.poll(guards, on_loss, context) {
+        if let Poll::Ready(lost) = watch.poll(guards, on_loss, clock::now, context) {
             return Poll::Ready(Err(lost));
         }
         let polled = work.as_mut().poll(context);
         if polled.is_pending() && on_loss != OnLoss::Finish && matches!(watch, Watch::Unstarted) {
             watch = Watch::new(guards);
-            return watch.poll(guards, on_loss, context).map(Err);
+            // This poll only registers the waker. The next one reads the clock.
+            return (watch.poll(guards, on_loss, Instant::default, context)).map(Err);
         }
         polled.map(Ok)
     })
@@ -81,12 +82,13 @@ impl<'a> Watch<'a> {
         &mut self,
         guards: &[Guard],
         on_loss: OnLoss,
+        now: impl FnOnce() -> Instant,
         context: &mut Context<'_>,
     ) -> Poll<(Key, Loss)> {
         let has_ended = match self {
             Self::Unstarted => false,
-            Self::Direct => any_has_ended(guards, context),
-            Self::Signaled(signals) => signals.any_has_ended(guards, context),
+            Self::Direct => any_has_ended(guards, now(), context),
+            Self::Signaled(signals) => signals.any_has_ended(guards, now(), context),
             Self::Stopping(countdown) => return countdown.poll(guards, context),
         };
         match has_ended.then(|| Countdown::new(guards, on_loss)).flatten() {
@@ -101,8 +103,7 @@ impl<'a> Watch<'a> {
 }
 
 /// Returns true if a lease has ended or expired. Otherwise the task is woken when one ends.
-fn any_has_ended(guards: &[Guard], context: &Context<'_>) -> bool {
-    let now = clock::now();
+fn any_has_ended(guards: &[Guard], now: Instant, context: &Context<'_>) -> bool {
     let has_ended = |guard: &Guard| {
         if guard.is_forked_child() {
             return true;
@@ -147,8 +148,8 @@ impl<'a> Signals<'a> {
     }
 
     /// Like [`any_has_ended`].
-    fn any_has_ended(&mut self, guards: &[Guard], context: &mut Context<'_>) -> bool {
-        if clock::now() >= self.valid_until {
+    fn any_has_ended(&mut self, guards: &[Guard], now: Instant, context: &mut Context<'_>) -> bool {
+        if now >= self.valid_until {
             if guards.iter().any(|it| it.loss().is_some()) {
                 return true;
             }

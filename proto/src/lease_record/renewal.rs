@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::operation::machine::Refusal;
-use crate::time::Instant;
+use crate::time::{Instant, nanos};
 
 /// Renewals that fall due within this time are sent together.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
@@ -35,7 +35,7 @@ impl RenewalSchedule {
     /// second half of the interval. `random` must be uniform in [0, 1).
     pub fn new(interval: Duration, now: Instant, random: f64) -> Self {
         Self {
-            at: batched_deadline(now, interval.mul_f64(1.0 - random / 2.0)),
+            at: early_deadline(now, nanos(interval), random / 2.0),
             awaits_view: false,
             is_in_flight: false,
             has_failed: false,
@@ -47,8 +47,8 @@ impl RenewalSchedule {
     /// The next one is up to a tenth of the interval early, so that renewals that
     /// started together spread out.
     pub fn extended(&mut self, now: Instant, interval: Duration, max_ttl: Duration, random: f64) {
-        let interval = interval.min(max_ttl / 3);
-        self.at = batched_deadline(now, interval - interval.mul_f64(random / 10.0));
+        let interval = nanos(interval).min(nanos(max_ttl) / 3);
+        self.at = early_deadline(now, interval, random / 10.0);
         (self.awaits_view, self.is_in_flight, self.has_failed) = (false, false, false);
     }
 
@@ -101,9 +101,18 @@ impl RenewalSchedule {
 }
 
 /// Returns `now + interval`, rounded down so that renewals due at nearly the same time are batched.
+#[inline]
 pub fn batched_deadline(now: Instant, interval: Duration) -> Instant {
-    let grid = (interval / 64).min(BATCH_INTERVAL).as_nanos().max(1) as u64;
-    Instant::from_nanos((now + interval).as_nanos() / grid * grid)
+    early_deadline(now, nanos(interval), 0.0)
+}
+
+/// Like [`batched_deadline`], and early by this `share` of the interval. Every lease computes this, and
+/// nanoseconds cost a fraction of what `Duration` does.
+#[inline]
+fn early_deadline(now: Instant, interval: u64, share: f64) -> Instant {
+    let interval = interval - (interval as f64 * share) as u64;
+    let grid = (interval / 64).clamp(1, nanos(BATCH_INTERVAL));
+    Instant::from_nanos(now.as_nanos().saturating_add(interval) / grid * grid)
 }
 
 #[cfg(test)]

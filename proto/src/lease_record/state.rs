@@ -469,7 +469,10 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
             ExtendOutcome::Extended(until) => {
                 let limit = stop_limit(t0, *until, at.view().max_ttl());
                 self.stop_limit = self.stop_limit.max(limit);
-                let until = subtract_grace(*until, self.extra_ttl(at));
+                let until = match self.terms.reserve {
+                    Some(_) => subtract_grace(*until, self.extra_ttl(at)),
+                    None => *until,
+                };
                 self.record.extended(at, placement, until, now);
                 if let (Some(renewals), Some(keep)) = (&mut self.renewals, self.terms.keep_alive) {
                     renewals.extended(now, keep.interval(), at.view().max_ttl(), random);

@@ -55,6 +55,9 @@ impl Lease {
     /// Returns why the lease has ended, or `None` if it is valid. Ends and releases an expired
     /// lease (B12), because an entry outlives the lease by the time its request was in flight.
     pub(crate) fn check(self: &Arc<Self>, now: Instant) -> Option<Loss> {
+        if self.read(|state| state.is_held() && now < state.valid_until()) {
+            return None;
+        }
         self.end(None, now)
     }
 

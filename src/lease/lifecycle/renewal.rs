@@ -38,7 +38,7 @@ impl Lease {
             return;
         }
         let node_timeout = self.view_nodes.node_timeout(self.ttl);
-        let due = state.lease_state.first_wake(clock::now(), node_timeout);
+        let due = (state.lease_state).first_wake(state.lease_state.granted_at(), node_timeout);
         drop(state);
         let item = Arc::clone(self) as Arc<dyn Due>;
         // Once the task has ended, the lease lapses at its end.
