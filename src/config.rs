@@ -365,22 +365,20 @@ impl Config {
             host: trimmed(node.host.as_deref()),
             anchor: node.anchor.clone(),
         });
-        Topology {
-            cluster: String::new(),
-            nodes: nodes.collect(),
-            format: self.ring.format,
-            vnodes: self.ring.vnodes,
-            replicas: self.router.replicas,
-            overrides: self.overrides.clone(),
-            permits: self.permits.clone(),
-            shared_leases: self.router.shared_leases,
-            max_ttl_ms: millis(self.router.max_ttl),
-            view_lease_ms: millis(self.router.view_lease),
-        }
-        .with_key_prefix(&self.router.key_prefix)
-        .with_on_data_loss(self.router.on_data_loss)
-        .with_failover(self.router.failover)
-        .canonical()
+        let mut topology = Topology::new(nodes.collect());
+        topology.on_data_loss = self.router.on_data_loss;
+        topology.failover = self.router.failover;
+        topology.format = self.ring.format;
+        topology.vnodes = self.ring.vnodes;
+        topology.replicas = self.router.replicas;
+        topology.overrides.clone_from(&self.overrides);
+        topology.permits.clone_from(&self.permits);
+        topology.shared_leases = self.router.shared_leases;
+        topology.max_ttl_ms = millis(self.router.max_ttl);
+        topology.view_lease_ms = millis(self.router.view_lease);
+        topology
+            .with_key_prefix(&self.router.key_prefix)
+            .canonical()
     }
 
     /// Validates the configuration without contacting any server.

@@ -18,7 +18,6 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use ringlock::Format;
 use ringlock::proto::lease::{Key, Token, Ttl};
 use ringlock::proto::membership::topology::{Node, Topology};
 use ringlock::proto::membership::view::View;
@@ -44,18 +43,8 @@ fn view(nodes: usize, replicas: usize) -> View {
         host: None,
         anchor: None,
     };
-    let topology = Topology {
-        cluster: String::new(),
-        nodes: (0..nodes).map(node).collect(),
-        format: Format::Xxh3,
-        vnodes: 160,
-        replicas,
-        overrides: Vec::new(),
-        permits: Vec::new(),
-        max_ttl_ms: 30_000,
-        shared_leases: false,
-        view_lease_ms: 10_000,
-    };
+    let mut topology = Topology::new((0..nodes).map(node).collect());
+    topology.replicas = replicas;
     let nonces = (0..nodes).map(|index| (format!("node-{index}"), nonce(index)));
     View::stable(1, topology, &nonces.collect()).unwrap()
 }

@@ -116,7 +116,7 @@ mod tests {
         }
         // A topology stored by an earlier version has no prefix to compare.
         let mut old = served;
-        old.cluster = "c0ffee".into();
+        old.key_prefix = None;
         assert!(differences(&old, &cluster("shop:", "")).is_empty());
     }
 

@@ -72,25 +72,17 @@ fn node(name: &str, weight: u32, anchor: Option<&str>) -> Node {
 }
 
 fn topology() -> Topology {
-    Topology {
-        cluster: "00112233445566778899aabbccddeeff".into(),
-        nodes: vec![
-            node("a", 1, None),
-            node("b", 2, None),
-            node("c", 1, Some("old-c")),
-        ],
-        format: Format::Xxh3,
-        vnodes: 160,
-        replicas: 1,
-        overrides: vec![Override {
-            prefix: "billing/".into(),
-            replicas: 3,
-        }],
-        permits: Vec::new(),
-        max_ttl_ms: 300,
-        shared_leases: false,
-        view_lease_ms: 300,
-    }
+    let mut topology = Topology::new(vec![
+        node("a", 1, None),
+        node("b", 2, None),
+        node("c", 1, Some("old-c")),
+    ]);
+    topology.overrides.push(Override {
+        prefix: "billing/".into(),
+        replicas: 3,
+    });
+    (topology.max_ttl_ms, topology.view_lease_ms) = (300, 300);
+    topology.named("00112233445566778899aabbccddeeff")
 }
 
 fn nonces(names: &[&str]) -> Nonces {

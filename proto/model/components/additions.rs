@@ -112,11 +112,10 @@ fn topology((limits, shared_leases): Settings) -> Topology {
         prefix: prefix.into(),
         permits,
     };
-    Topology {
-        permits: limits.iter().map(limit).collect(),
-        shared_leases,
-        ..PLAN.topology()
-    }
+    let mut topology = PLAN.topology();
+    topology.permits = limits.iter().map(limit).collect();
+    topology.shared_leases = shared_leases;
+    topology
 }
 
 fn allows(topology: &Topology, lease: Lease) -> bool {

@@ -123,13 +123,9 @@ impl PermitScenario {
             1 => self.limit,
             _ => self.next_limit.unwrap_or(self.limit),
         };
-        let topology = Topology {
-            permits: vec![PermitLimit {
-                prefix: "k".into(),
-                permits,
-            }],
-            ..plan.topology()
-        };
+        let mut topology = plan.topology();
+        let prefix = "k".into();
+        topology.permits.push(PermitLimit { prefix, permits });
         let nonces = plan.nonces(&plan, |_| FIRST_NONCE.into());
         View::stable(epoch, topology, &nonces).unwrap()
     }

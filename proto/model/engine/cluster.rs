@@ -11,7 +11,7 @@ use ringlock_proto::membership::identity::stored_view;
 use ringlock_proto::membership::topology::{Node, Topology};
 use ringlock_proto::membership::view::{Nonces, View};
 use ringlock_proto::node::message::ViewId;
-use ringlock_ring::{Format, NodeIndex};
+use ringlock_ring::NodeIndex;
 
 use crate::engine::faults;
 use crate::engine::scenario::{Aim, Change, Scenario, Source, span};
@@ -75,19 +75,12 @@ impl Plan {
             host: None,
             anchor: None,
         });
-        Topology {
-            cluster: String::new(),
-            nodes: nodes.collect(),
-            format: Format::Xxh3,
-            vnodes: 1,
-            replicas: self.replicas,
-            overrides: Vec::new(),
-            permits: Vec::new(),
-            max_ttl_ms: millis(self.max_ttl),
-            shared_leases: false,
-            view_lease_ms: millis(self.view_lease),
-        }
-        .with_on_data_loss(self.on_data_loss)
+        let mut topology = Topology::new(nodes.collect());
+        topology.vnodes = 1;
+        topology.replicas = self.replicas;
+        topology.max_ttl_ms = millis(self.max_ttl);
+        topology.view_lease_ms = millis(self.view_lease);
+        topology.with_on_data_loss(self.on_data_loss)
     }
 
     /// The nodes of both plans, each with its nonce from `nonce`.

@@ -8,7 +8,6 @@ use ringlock_proto::lease::Key;
 use ringlock_proto::membership::topology::{Node, Override, Topology};
 use ringlock_proto::membership::view::{Nonces, View};
 use ringlock_proto::node::message::{Nonce, Request};
-use ringlock_ring::Format;
 
 use crate::core::{Clock, Core};
 use crate::server::{Server, index_of};
@@ -65,21 +64,15 @@ pub(crate) fn found(core: &mut Core) {
         .collect();
     core.history.keys = KEYS;
     let members = core.random.random_range(3..=7);
-    let topology = Topology {
-        cluster: String::new(),
-        nodes: (0..members).map(node).collect(),
-        format: Format::Xxh3,
-        vnodes: VNODES,
+    let mut topology = Topology::new((0..members).map(node).collect());
+    topology.vnodes = VNODES;
+    topology.replicas = replicas(core, members);
+    topology.overrides = vec![Override {
+        prefix: OVERRIDDEN.into(),
         replicas: replicas(core, members),
-        overrides: vec![Override {
-            prefix: OVERRIDDEN.into(),
-            replicas: replicas(core, members),
-        }],
-        permits: Vec::new(),
-        max_ttl_ms: core.between(1_000, 4_000),
-        shared_leases: false,
-        view_lease_ms: core.between(300, 1_200),
-    };
+    }];
+    topology.max_ttl_ms = core.between(1_000, 4_000);
+    topology.view_lease_ms = core.between(300, 1_200);
     let nonces: BTreeMap<String, Nonce> = topology
         .nodes
         .iter()

@@ -5,7 +5,6 @@ use rand::{RngExt, SeedableRng};
 use ringlock_proto::membership::change_order::{ChangeOrder, Deployment};
 use ringlock_proto::membership::shortfall::Shortfall;
 use ringlock_proto::membership::topology::{Node, Override, PermitLimit, Topology};
-use ringlock_ring::Format;
 
 const NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
 
@@ -21,18 +20,9 @@ fn new_node(name: &str) -> Node {
 }
 
 fn five_nodes() -> Topology {
-    Topology {
-        cluster: "cluster".into(),
-        nodes: NAMES.into_iter().take(5).map(new_node).collect(),
-        format: Format::Xxh3,
-        vnodes: 8,
-        replicas: 3,
-        overrides: Vec::new(),
-        permits: Vec::new(),
-        shared_leases: false,
-        max_ttl_ms: 30_000,
-        view_lease_ms: 10_000,
-    }
+    let mut topology = Topology::new(NAMES.into_iter().take(5).map(new_node).collect());
+    (topology.vnodes, topology.replicas) = (8, 3);
+    topology.named("cluster")
 }
 
 fn pick<T: Copy>(random: &mut impl RngExt, values: &[T]) -> T {

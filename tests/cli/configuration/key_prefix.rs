@@ -93,7 +93,7 @@ fn drop_prefix_record(server: &RedisServer, age: u32) {
         .unwrap();
     let view = stored_view(&document).unwrap();
     let mut topology = view.topology().clone();
-    topology.cluster = "c0ffee".into();
+    (topology.cluster, topology.key_prefix) = ("c0ffee".into(), None);
     let view = View::stable(view.id().epoch - age, topology, &view.nonces()).unwrap();
     redis::pipe()
         .set("ringlock!id", view.id().to_string())

@@ -1,6 +1,4 @@
-//! A cluster's name, and the key prefix that a topology stores after the name.
-
-use std::ops::Range;
+//! A cluster's name, and the key prefix that a topology records.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -8,9 +6,6 @@ use crate::membership::configuration::topology::Topology;
 
 /// The key prefix of a process that configures none.
 pub const DEFAULT_KEY_PREFIX: &str = "ringlock:";
-
-/// Separator between a cluster's name and the prefix of its keys.
-const PREFIX_SEPARATOR: char = '/';
 
 /// Separator between the [`origin`] of a cluster and the part of its name that a bootstrap renews.
 const ORIGIN_SEPARATOR: char = '.';
@@ -20,15 +15,9 @@ const MAX_PREFIX_LEN: usize = 256;
 
 #[doc(hidden)]
 impl Topology {
-    /// Returns the Redis key prefix that the cluster's first router used. Routers with different
-    /// prefixes do not exclude each other.
-    ///
-    /// The prefix is escaped, and a long one is truncated and ends in its digest. Returns `None` if
-    /// the cluster was created by an earlier version that did not record the prefix.
+    /// Returns the [recorded key prefix](Self#structfield.key_prefix).
     pub fn key_prefix(&self) -> Option<&str> {
-        self.cluster
-            .split_once(PREFIX_SEPARATOR)
-            .map(|(_, prefix)| prefix)
+        self.key_prefix.as_deref()
     }
 
     /// Returns the recorded key prefix as it was configured. `None` if no prefix was recorded,
@@ -40,42 +29,27 @@ impl Topology {
         (encode_key_prefix(&prefix) == recorded).then_some(prefix)
     }
 
-    /// Records the prefix of the cluster's keys after its name.
+    /// Records the prefix of the cluster's keys.
     #[must_use]
     pub fn with_key_prefix(mut self, prefix: &str) -> Self {
-        let text = encode_key_prefix(prefix);
-        let name = self
-            .cluster
-            .split(PREFIX_SEPARATOR)
-            .next()
-            .unwrap_or_default();
-        self.cluster = format!("{name}{PREFIX_SEPARATOR}{text}");
+        self.key_prefix = Some(encode_key_prefix(prefix));
         self
     }
 
     /// Sets the name of a cluster that has none.
     #[must_use]
     pub fn named(mut self, name: &str) -> Self {
-        let range = self.name_range();
-        if range.is_empty() {
-            self.cluster.insert_str(range.start, name);
+        if self.cluster.is_empty() {
+            self.cluster = name.into();
         }
         self
     }
 
-    /// Removes the cluster's name, and keeps the settings that are recorded with it.
+    /// Removes the cluster's name.
     #[must_use]
     pub fn unnamed(mut self) -> Self {
-        self.cluster.drain(self.name_range());
+        self.cluster.clear();
         self
-    }
-
-    fn name_range(&self) -> Range<usize> {
-        self.name_offset()
-            ..self
-                .cluster
-                .find(PREFIX_SEPARATOR)
-                .unwrap_or(self.cluster.len())
     }
 
     /// Returns true unless both topologies record a key prefix and the prefixes differ.
@@ -89,8 +63,7 @@ impl Topology {
 
 /// Returns the name that the cluster called `cluster` got at its first start (B6).
 pub fn origin(cluster: &str) -> &str {
-    let mut parts = cluster.split([ORIGIN_SEPARATOR, PREFIX_SEPARATOR]);
-    parts.next().unwrap_or_default()
+    cluster.split(ORIGIN_SEPARATOR).next().unwrap_or_default()
 }
 
 /// Returns the name for a bootstrapped cluster, which keeps the origin of the `earlier` name.

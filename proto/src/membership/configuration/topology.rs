@@ -60,12 +60,21 @@ pub struct PermitLimit {
 /// The nodes and settings that all routers of a cluster must agree on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "stored::StoredTopology", into = "stored::StoredTopology")]
+#[non_exhaustive]
 pub struct Topology {
-    /// The cluster's name, followed by a slash and the [`key_prefix`](Self::key_prefix). The name
-    /// is generated randomly at the first start, and detects servers that another cluster now uses.
-    /// Markers before the name record [`on_data_loss`](Self::on_data_loss) and
-    /// [`failover`](Self::failover).
+    /// The cluster's name. It is generated randomly at the first start, and detects servers that
+    /// another cluster now uses.
     pub cluster: String,
+    /// The Redis key prefix that the cluster's first router used. Routers with different prefixes do
+    /// not exclude each other.
+    ///
+    /// The prefix is escaped, and a long one is truncated and ends in its digest. `None` if the
+    /// version that created the cluster did not record it.
+    pub key_prefix: Option<String>,
+    /// What the cluster does after a data loss.
+    pub on_data_loss: OnDataLoss,
+    /// Whether the keys of a dead node move to its ring successors automatically.
+    pub failover: bool,
     /// The members, sorted bytewise by name.
     pub nodes: Vec<Node>,
     /// How nodes and keys are placed on the ring.
@@ -88,13 +97,6 @@ pub struct Topology {
     /// milliseconds.
     pub view_lease_ms: u64,
 }
-
-/// The marker for `on_data_loss = "continue"` at the start of [`Topology::cluster`]. A new field
-/// would break applications that construct or destructure topologies.
-const CONTINUE_MARK: &str = "continue!";
-
-/// The marker for `failover = true`, which follows [`CONTINUE_MARK`]. It is stored as a field.
-const FAILOVER_MARK: &str = "failover!";
 
 /// With fewer nodes, the survivors of a failure are no majority.
 const MIN_FAILOVER_NODES: usize = 3;
@@ -221,16 +223,12 @@ pub enum TopologyError {
 impl Topology {
     /// Returns what the cluster does after a data loss.
     pub fn on_data_loss(&self) -> OnDataLoss {
-        if self.cluster.starts_with(CONTINUE_MARK) {
-            OnDataLoss::Continue
-        } else {
-            OnDataLoss::Wait
-        }
+        self.on_data_loss
     }
 
     /// Returns true if the keys of a dead node move to its ring successors automatically.
     pub fn failover(&self) -> bool {
-        self.cluster[self.failover_offset()..].starts_with(FAILOVER_MARK)
+        self.failover
     }
 
     /// Returns the maximum TTL.
@@ -268,6 +266,25 @@ impl Topology {
 // Applications see this type in `ringlock::rebalancer`, and do not need these functions.
 #[doc(hidden)]
 impl Topology {
+    /// Returns an unnamed topology of `nodes` with the default settings.
+    pub fn new(nodes: Vec<Node>) -> Self {
+        Self {
+            cluster: String::new(),
+            key_prefix: None,
+            on_data_loss: OnDataLoss::Wait,
+            failover: false,
+            nodes,
+            format: Format::Xxh3,
+            vnodes: 160,
+            replicas: 1,
+            overrides: Vec::new(),
+            permits: Vec::new(),
+            shared_leases: false,
+            max_ttl_ms: 30_000,
+            view_lease_ms: 10_000,
+        }
+    }
+
     /// Sorts nodes, overrides and permit limits, so that equivalent topologies compare equal.
     pub fn canonical(mut self) -> Self {
         self.nodes
@@ -285,7 +302,7 @@ impl Topology {
     pub fn agrees_with(&self, other: &Self) -> bool {
         let anonymous = |topology: &Self| {
             let mut topology = topology.clone().canonical();
-            topology.cluster.truncate(topology.name_offset());
+            (topology.cluster, topology.key_prefix) = Default::default();
             for node in &mut topology.nodes {
                 node.address.clear();
                 node.zone = trimmed(node.zone.as_deref());
@@ -299,19 +316,14 @@ impl Topology {
     /// Sets what the cluster does after a data loss.
     #[must_use]
     pub fn with_on_data_loss(mut self, setting: OnDataLoss) -> Self {
-        self.cluster.drain(..self.failover_offset());
-        if setting == OnDataLoss::Continue {
-            self.cluster.insert_str(0, CONTINUE_MARK);
-        }
+        self.on_data_loss = setting;
         self
     }
 
     /// Turns automatic failover on or off.
     #[must_use]
     pub fn with_failover(mut self, is_on: bool) -> Self {
-        let mark = if is_on { FAILOVER_MARK } else { "" };
-        self.cluster
-            .replace_range(self.failover_offset()..self.name_offset(), mark);
+        self.failover = is_on;
         self
     }
 
@@ -348,18 +360,6 @@ impl Topology {
 
     pub(crate) fn has_node(&self, name: &str) -> bool {
         self.nodes.iter().any(|node| node.name == name)
-    }
-
-    /// Returns where the name begins in [`cluster`](Self::cluster).
-    pub(crate) fn name_offset(&self) -> usize {
-        self.failover_offset() + usize::from(self.failover()) * FAILOVER_MARK.len()
-    }
-
-    fn failover_offset(&self) -> usize {
-        match self.on_data_loss() {
-            OnDataLoss::Wait => 0,
-            OnDataLoss::Continue => CONTINUE_MARK.len(),
-        }
     }
 
     /// Returns the oldest document format version that can represent this topology.
@@ -521,9 +521,12 @@ fn check_texts(topology: &Topology) -> Result<(), TopologyError> {
         ]
     };
     let of_nodes = topology.nodes.iter().flat_map(of_node);
-    let own = ("cluster name", Some(topology.cluster.clone()));
+    let own = [
+        ("cluster name", Some(topology.cluster.clone())),
+        ("key prefix", topology.key_prefix.clone()),
+    ];
     let mut texts = of_nodes
-        .chain([own])
+        .chain(own)
         .filter_map(|(what, text)| Some((what, text?)));
     let is_unfit = |text: &str| text.len() > MAX_TEXT || text.chars().any(char::is_control);
     match texts.find(|(_, text)| is_unfit(text)) {
@@ -568,15 +571,8 @@ impl Topology {
         };
         Self {
             cluster: "cluster".into(),
-            nodes: names.iter().map(node).collect(),
-            format: Format::Xxh3,
-            vnodes: 160,
             replicas,
-            overrides: Vec::new(),
-            permits: Vec::new(),
-            max_ttl_ms: 30_000,
-            shared_leases: false,
-            view_lease_ms: 10_000,
+            ..Self::new(names.iter().map(node).collect())
         }
     }
 }
@@ -603,7 +599,9 @@ mod tests {
             let topology = sample().with_key_prefix(prefix);
             assert_eq!(topology.key_prefix(), Some(noted));
             let named = topology.clone().named("c0ffee");
-            assert_eq!(named.cluster, format!("c0ffee/{noted}"));
+            let stored = serde_json::to_value(&named).unwrap();
+            assert_eq!(stored["cluster"], format!("c0ffee/{noted}"));
+            assert_eq!(serde_json::from_value::<Topology>(stored).unwrap(), named);
             assert_eq!(named.clone().named("other"), named, "a name is kept");
             assert!(named.agrees_with(&topology));
             assert!(!named.agrees_with(&sample().with_key_prefix("other")));

@@ -77,10 +77,9 @@ impl View {
         self.id
     }
 
-    /// Returns the cluster's name, including any recorded key prefix.
+    /// Returns the cluster's name.
     pub fn cluster(&self) -> &str {
-        let topology = self.topology();
-        &topology.cluster[topology.name_offset()..]
+        &self.topology().cluster
     }
 
     /// Returns the current topology, which in a joint view is the old one.

@@ -96,14 +96,6 @@ mod tests {
     }
 
     #[test]
-    fn the_setting_survives_a_new_name() {
-        let renamed = topology(OnDataLoss::Continue).unnamed().named("beef");
-        assert_eq!(renamed.cluster, "continue!beef/app:");
-        let restored = renamed.with_on_data_loss(OnDataLoss::Wait);
-        assert_eq!(restored.cluster, "beef/app:");
-    }
-
-    #[test]
     fn a_change_of_the_setting_keeps_the_waits_and_refuses_the_default() {
         let (wait, proceed) = (OnDataLoss::Wait, OnDataLoss::Continue);
         let long = Duration::from_secs(3600);

@@ -3,13 +3,20 @@
 use ringlock_ring::Format;
 use serde::{Deserialize, Serialize};
 
-use super::{Node, Override, PermitLimit, Topology};
+use super::{Node, OnDataLoss, Override, PermitLimit, Topology};
 
-/// The fields of [`Topology`], and the `failover` setting. Later fields are omitted at their defaults, so
-/// that older formats keep their bytes.
+/// Precedes the cluster's name if it has `on_data_loss = "continue"`.
+const CONTINUE_MARK: &str = "continue!";
+
+/// Separates the cluster's name from the prefix of its keys.
+const PREFIX_SEPARATOR: char = '/';
+
+/// The stored form of [`Topology`]. A view's ID is the digest of these bytes, so they must not change:
+/// later fields are omitted at their defaults.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Topology", deny_unknown_fields)]
 pub(super) struct StoredTopology {
+    /// `[continue!]NAME[/PREFIX]`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     cluster: String,
     nodes: Vec<Node>,
@@ -30,10 +37,16 @@ pub(super) struct StoredTopology {
 }
 
 impl From<Topology> for StoredTopology {
-    fn from(topology: Topology) -> Self {
-        let (failover, it) = (topology.failover(), topology.with_failover(false));
+    fn from(it: Topology) -> Self {
+        let mut cluster = it.cluster;
+        if it.on_data_loss == OnDataLoss::Continue {
+            cluster.insert_str(0, CONTINUE_MARK);
+        }
+        if let Some(prefix) = it.key_prefix {
+            cluster = format!("{cluster}{PREFIX_SEPARATOR}{prefix}");
+        }
         Self {
-            cluster: it.cluster,
+            cluster,
             nodes: it.nodes,
             format: it.format,
             vnodes: it.vnodes,
@@ -43,15 +56,23 @@ impl From<Topology> for StoredTopology {
             shared_leases: it.shared_leases,
             max_ttl_ms: it.max_ttl_ms,
             view_lease_ms: it.view_lease_ms,
-            failover,
+            failover: it.failover,
         }
     }
 }
 
 impl From<StoredTopology> for Topology {
     fn from(it: StoredTopology) -> Self {
+        let (on_data_loss, rest) = match it.cluster.strip_prefix(CONTINUE_MARK) {
+            Some(rest) => (OnDataLoss::Continue, rest),
+            None => (OnDataLoss::Wait, &*it.cluster),
+        };
+        let (name, prefix) = rest.split_once(PREFIX_SEPARATOR).unzip();
         Self {
-            cluster: it.cluster,
+            cluster: name.unwrap_or(rest).into(),
+            key_prefix: prefix.map(Into::into),
+            on_data_loss,
+            failover: it.failover,
             nodes: it.nodes,
             format: it.format,
             vnodes: it.vnodes,
@@ -62,7 +83,6 @@ impl From<StoredTopology> for Topology {
             max_ttl_ms: it.max_ttl_ms,
             view_lease_ms: it.view_lease_ms,
         }
-        .with_failover(it.failover)
     }
 }
 

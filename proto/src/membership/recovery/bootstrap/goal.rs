@@ -246,6 +246,9 @@ impl Goal {
         let topology = Topology {
             // Running routers follow a minority of their nodes only under the cluster's name.
             cluster: stored.cluster.clone(),
+            key_prefix: stored.key_prefix.clone(),
+            on_data_loss: stored.on_data_loss,
+            failover: stored.failover,
             permits: stored.permits.clone(),
             ..with_lease_settings_of(stored, configured.clone())
         }
