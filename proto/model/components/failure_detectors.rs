@@ -268,7 +268,7 @@ pub(crate) fn is_caught(mutant: Mutant, plan: Plan) {
     assert!(
         !(bad_links_eject_nothing(Some(mutant), plan)
             && a_death_costs_one_change_each_way(Some(mutant), plan)
-            && histories::a_bad_link_uses_few_epochs(Some(mutant), 2))
+            && histories::a_flapping_node_stays_out(Some(mutant)))
     );
 }
 
@@ -390,10 +390,14 @@ fn the_jobs_behind_one_bad_link_share_their_back_off() {
                 _ => answer(Contact::Serving, 0),
             }
         });
-        // A service vouches for the node after two rollbacks. Jobs use up the free changes.
-        let expected = if life == SECONDS { 4 } else { 8 };
+        // A service vouches for the node after two rollbacks. Jobs try again `view_lease` after each.
+        let attempts = if life == SECONDS {
+            2
+        } else {
+            SECONDS / (DETECTORS.view_lease + 1)
+        };
         assert!(views.iter().all(|it| it.out().is_empty()));
-        assert_eq!(epochs(&views), expected, "{life}");
+        assert!(epochs(&views) <= 2 * u32::from(attempts), "{life}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Hours and days of failures at the default times: what they cost, and how they delay a failover (K7).
+//! Hours of failures at the default times: they delay a return, and no failover (K7).
 
 use super::*;
 
@@ -75,40 +75,31 @@ fn pause(views: &[Arc<View>], node: usize, death: u32) -> usize {
     views[death as usize..].iter().position(has_moved).unwrap()
 }
 
-/// Allows one change in ten minutes, and six more. That makes 300 epochs in a day.
-pub(super) fn a_bad_link_uses_few_epochs(mutant: Option<Mutant>, hours: u32) -> bool {
-    let mut most = 0;
-    let mut cases = fleets().flat_map(|fleet| LINKS.map(|link| (fleet, link)));
-    let is_bounded = cases.all(|(fleet, (period, outage))| {
-        let views = simulate(mutant, &fleet, hours * 3600, |second, router, node| {
-            silent_if((router, node) == (0, 0) && second % period < outage)
-        });
-        most = most.max(epochs(&views));
-        most <= 2 * (6 * hours + 6)
+/// A server that is down for a minute in every five would pause its keys each time.
+pub(super) fn a_flapping_node_stays_out(mutant: Option<Mutant>) -> bool {
+    let views = simulate(mutant, &[SERVICE], 3_600, |second, _, node| {
+        silent_if(node == 0 && second % 300 < 60)
     });
-    println!("a bad link has used up to {most} epochs in {hours} h");
-    is_bounded
+    let returns = views
+        .windows(2)
+        .filter(|it| it[0].out().len() > it[1].out().len());
+    // Two are free, and each further one waits for twenty minutes.
+    (3..=5).contains(&returns.count())
 }
 
 #[test]
-fn a_bad_link_causes_a_change_in_ten_minutes() {
-    assert!(a_bad_link_uses_few_epochs(None, 2));
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn a_bad_link_uses_at_most_300_epochs_a_day() {
-    assert!(a_bad_link_uses_few_epochs(None, 24));
+fn a_flapping_node_returns_once_in_twenty_minutes() {
+    assert!(a_flapping_node_stays_out(None));
 }
 
 /// The node that dies is the one behind the link, or another one for which that must make room.
 #[test]
-fn no_history_delays_a_failover_by_more_than_ten_minutes() {
+fn no_history_delays_a_failover_by_more_than_one_change() {
     let mut longest = 0;
     for (fleet, (period, outage)) in fleets().flat_map(|fleet| LINKS.map(|link| (fleet, link))) {
         for (dead, death) in (0..12).map(|it| (it as usize % 2, 600 + 137 * it)) {
             let fleet = [fleet[0], fleet[1], JOBS];
-            let views = simulate(None, &fleet, death + 700, |second, router, node| {
+            let views = simulate(None, &fleet, death + 100, |second, router, node| {
                 let is_cut_off = (router, node) == (0, 0) && second % period < outage;
                 // The jobs reach no node until the death.
                 silent_if(if second < death {
@@ -121,17 +112,18 @@ fn no_history_delays_a_failover_by_more_than_ten_minutes() {
         }
     }
     println!("the longest pause is {longest} s");
-    assert!((120..=660).contains(&longest));
+    // A change that is in progress at the death ends first.
+    assert!(longest <= 2 * 45, "{longest}");
 }
 
 #[test]
-fn two_brief_outages_do_not_delay_the_failover_of_short_jobs() {
+fn four_brief_outages_do_not_delay_the_failover_of_short_jobs() {
     for failure in [Contact::Silent, Contact::Refusing] {
-        let views = simulate(None, &[JOBS], 200, |second, _, node| match second {
-            0..6 | 48..54 if node == 0 => failure,
-            _ => silent_if(node == 0 && second >= 60),
+        let views = simulate(None, &[JOBS], 300, |second, _, node| match second {
+            0..6 | 48..54 | 96..102 | 144..150 if node == 0 => failure,
+            _ => silent_if(node == 0 && second >= 156),
         });
-        assert!(epochs(&views[..60]) == 4 && pause(&views, 0, 60) <= 60);
+        assert!(epochs(&views[..156]) == 8 && pause(&views, 0, 156) <= 60);
     }
 }
 
@@ -198,17 +190,6 @@ fn a_node_that_is_held_out_makes_room_in_the_same_change() {
         _ => silent_if(node == 1 && second >= 800),
     });
     assert!(views[799].out().contains(name(0)) && pause(&views, 1, 800) <= 46);
-}
-
-/// Jobs have rolled back four failovers of the node that fails last.
-#[test]
-fn a_delayed_failover_does_not_keep_another_node_out() {
-    let views = simulate(None, &[JOBS], 400, |second, _, node| match node {
-        0 => silent_if((200..270).contains(&second)),
-        1 if second >= 280 || second < 160 && second % 42 < 6 => Contact::Refusing,
-        _ => Contact::Serving,
-    });
-    assert!(views[279].out().contains(name(0)) && views[399].out().is_empty());
 }
 
 #[test]

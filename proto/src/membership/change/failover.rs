@@ -51,7 +51,7 @@ pub struct Move {
 pub enum Delay {
     /// Its last failovers were rolled back. Its keys stay if another process still reaches it.
     Disputed,
-    /// The member has had many changes.
+    /// The member has had many changes, so its return is delayed.
     RateLimit,
     /// The member has restarted many times.
     CrashLoop,

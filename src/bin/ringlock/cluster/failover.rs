@@ -122,11 +122,8 @@ impl FailoverOutlook<'_> {
                 Some(Delay::FewWriters) => {
                     format!("if the nodes that refuse writes can still vote, its keys move {when}")
                 }
-                Some(_) => format!(
-                    "its failover is delayed after earlier ones: unless another process can use it, its keys move {when}; {readmit} ends the delay"
-                ),
-                None if view.is_moving(name) => format!("its keys fail over to other nodes {when}"),
-                None => format!("unless it recovers, other nodes take its keys {when}"),
+                _ if view.is_moving(name) => format!("its keys fail over to other nodes {when}"),
+                _ => format!("unless it recovers, other nodes take its keys {when}"),
             },
             (false, None) if view.is_moving(name) => "a failover of its keys has begun".into(),
             (false, None) => return None,

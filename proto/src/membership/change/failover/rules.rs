@@ -16,11 +16,12 @@ const CRASH_LOOP_INCARNATIONS: usize = 3;
 /// How many times longer a member in a crash loop is held down.
 const CRASH_LOOP_FACTOR: u32 = 10;
 
-/// How many recent changes of a member are free of the rate limit: two failovers and their returns.
+/// How many recent changes a member may have without a delay of its return: two failovers and their
+/// returns.
 const FREE_CHANGES: usize = 4;
 
-/// The time between further changes. Each takes two epochs, so a member uses fewer than 300 a day.
-const CHANGE_INTERVAL: Duration = Duration::from_secs(600);
+/// How long a member with more changes stays out, because each of its failures pauses its keys.
+const FLAPPING_HOLD_DOWN: Duration = Duration::from_secs(1200);
 
 /// Where a member's keys are.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,9 +75,7 @@ impl Rules<'_> {
         match (self.phase(name), member.poll.contact) {
             // K3: its keys would be no better off on other full servers.
             (Phase::In, Contact::Refusing) if !self.does_majority_grant() => None,
-            (Phase::In, contact) if contact.fails() => {
-                Some((self.failed_at(name), None)).max(self.rate_limit(name))
-            }
+            (Phase::In, contact) if contact.fails() => Some((self.failed_at(name), None)),
             // K3: one data loss needs only a readmission.
             (Phase::In, Contact::Empty) if self.is_crashing(name) => at_once,
             // K4: a member that keeps failing is better out, even while it serves.
@@ -129,29 +128,18 @@ impl Rules<'_> {
             let wait = self.entry_lifetime() * CRASH_LOOP_FACTOR;
             (after(wait), Some(Delay::CrashLoop))
         });
-        // K8: if another member needs its place, both move in one change, unless that one is delayed.
+        // K8: if another member needs its place, both move in one change.
         let is_in = |other: &&String| self.phase(other) == Phase::In && !self.has_room();
         let needed = self.members().filter(is_in).filter_map(|it| self.due(it));
-        let delayed = crash_loop.max(self.rate_limit(name));
-        let end = match needed.min() {
-            Some((at, None)) => Some((at, None)),
-            Some((at, Some(_))) => delayed.map(|(own, why)| (own.min(at), why)),
-            None => delayed,
-        };
+        let end = needed.min().or(crash_loop.max(self.rate_limit(name)));
         usual.max(end.unwrap_or(usual))
     }
 
-    /// K7: returns when a member with many recent changes may have the next one.
+    /// K7: returns when a member with many recent changes may return.
     fn rate_limit(&self, name: &str) -> Option<Due> {
         let changes = self.record(name).changes(self.view.id().epoch);
-        let &(age, last) = changes.first().filter(|_| changes.len() >= FREE_CHANGES)?;
-        let wait = match (self.phase(name), last) {
-            // A return also waits for the failover after it, because no key is blocked meanwhile.
-            (Phase::Out, _) => 2 * CHANGE_INTERVAL,
-            (_, Kind::Return) => return None,
-            _ => CHANGE_INTERVAL,
-        };
-        Some((self.end_of(age, wait), Some(Delay::RateLimit)))
+        let &(age, _) = changes.first().filter(|_| changes.len() >= FREE_CHANGES)?;
+        Some((self.end_of(age, FLAPPING_HOLD_DOWN), Some(Delay::RateLimit)))
     }
 
     /// After this time, the entries of late requests and of the last change have expired.
