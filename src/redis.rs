@@ -33,8 +33,8 @@
 //! ```
 //!
 //! The commands run in one Lua script. The highest token of `account:42` is stored in the *fence
-//! key* `{account:42}!f`, for [`DEFAULT_FENCE_TTL`] unless [`fence_ttl`](FencedWrite::fence_ttl) or
-//! [`persistent_fence`](FencedWrite::persistent_fence) says otherwise.
+//! key* `{account:42}!f`. That key has no expiry while its data has none, and otherwise lasts for
+//! [`DEFAULT_FENCE_TTL`].
 #![doc = include_str!("redis/details.md")]
 
 mod commands;
@@ -44,6 +44,7 @@ mod node;
 mod reply;
 mod resp3;
 mod script;
+mod signatures;
 
 use std::time::Duration;
 
@@ -128,9 +129,9 @@ enum Source<'a> {
 }
 
 impl FencedWrite<'_> {
-    /// Keeps the fence key for `ttl` from now, instead of [`DEFAULT_FENCE_TTL`]. A holder that is paused for
-    /// longer can make a stale write. A key that already lives longer is not shortened, so pass the
-    /// same `ttl` with every use of a resource, including reads.
+    /// Keeps the fence key for `ttl` from now, instead of [`DEFAULT_FENCE_TTL`], if its data expires or is
+    /// gone. A holder that is paused for longer can make a stale write. A longer TTL is not shortened, so
+    /// pass the same `ttl` with every use of a resource, including reads.
     ///
     /// `ttl` must be between one hour and 100 years; otherwise sending the commands fails.
     pub fn fence_ttl(self, ttl: Duration) -> Self {
@@ -143,7 +144,8 @@ impl FencedWrite<'_> {
         Self { call, ..self }
     }
 
-    /// Keeps the fence key until it is deleted. A `volatile-*` eviction policy never evicts it.
+    /// Keeps the fence key without an expiry even if its data has one, or is gone. Add it to every write
+    /// of the resource.
     pub fn persistent_fence(self) -> Self {
         self.with_ttl_secs(0)
     }

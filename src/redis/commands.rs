@@ -2,6 +2,8 @@
 
 use redis::{Arg, Cmd, ErrorKind, RedisError, RedisResult};
 
+use super::signatures::signature;
+
 /// The maximum length of a command, including its name. Lua passes at most 7,997 values to a
 /// function.
 const MAX_PARTS: usize = 7_900;
@@ -61,8 +63,8 @@ impl<'a> Command<'a> {
     /// Returns why a script cannot run this command; `None` if it can.
     fn refusal(&self) -> Option<&'static str> {
         Some(match &*self.name {
-            "BLPOP" | "BRPOP" | "BLMOVE" | "BRPOPLPUSH" | "BLMPOP" | "BZPOPMIN" | "BZPOPMAX"
-            | "BZMPOP" | "WAIT" | "WAITAOF" => {
+            "BLPOP" | "BRPOP" | "BLMOVE" | "BLMOVEM" | "BRPOPLPUSH" | "BZMOVE" | "BLMPOP"
+            | "BZPOPMIN" | "BZPOPMAX" | "BZMPOP" | "WAIT" | "WAITAOF" => {
                 "a script cannot block: send the command separately, or use its nonblocking variant"
             }
             "XREAD" | "XREADGROUP" if self.stream_options().0 => {
@@ -87,12 +89,11 @@ impl<'a> Command<'a> {
         })
     }
 
-    /// Returns the keys. An unknown command, such as that of a module, has its first argument as
-    /// its key.
-    pub(super) fn keys(&self) -> Vec<&'a [u8]> {
+    /// Returns the keys, or `None` for an unknown command, such as that of a module or a newer server.
+    pub(super) fn keys(&self) -> Option<Vec<&'a [u8]>> {
         let arguments = self.parts.get(1..).unwrap_or_default();
         let from = |first: usize| arguments.iter().skip(first).copied();
-        match &*self.name {
+        Some(match &*self.name {
             "CLUSTERSCAN" | "COMMAND" | "COMMANDLOG" | "DBSIZE" | "ECHO" | "FLUSHALL"
             | "FLUSHDB" | "INFO" | "KEYS" | "LASTSAVE" | "LOLWUT" | "PING" | "PUBLISH"
             | "PUBSUB" | "RANDOMKEY" | "SCAN" | "SLOWLOG" | "SPUBLISH" | "SWAPDB" | "TIME" => {
@@ -104,8 +105,8 @@ impl<'a> Command<'a> {
             }
             "MSET" | "MSETNX" => from(0).step_by(2).collect(),
             "MSETEX" => from(1).step_by(2).take(count(arguments, 0)).collect(),
-            "COPY" | "GEOSEARCHSTORE" | "LCS" | "LMOVE" | "RENAME" | "RENAMENX" | "RPOPLPUSH"
-            | "SMOVE" | "ZRANGESTORE" => from(0).take(2).collect(),
+            "COPY" | "GEOSEARCHSTORE" | "LCS" | "LMOVE" | "LMOVEM" | "RENAME" | "RENAMENX"
+            | "RPOPLPUSH" | "SMOVE" | "ZMOVE" | "ZRANGESTORE" => from(0).take(2).collect(),
             "STRALGO" => {
                 let keys = arguments.iter().position(|part| is_one_of(part, &["KEYS"]));
                 keys.into_iter()
@@ -113,10 +114,10 @@ impl<'a> Command<'a> {
                     .collect()
             }
             "BITOP" => from(1).collect(),
+            "BLESS" if self.has_subcommand("SET") => from(1).take(1).collect(),
             "MEMORY" | "OBJECT" | "PFDEBUG" | "XGROUP" | "XINFO" => from(1).take(1).collect(),
-            "LMPOP" | "SINTERCARD" | "ZDIFF" | "ZINTER" | "ZINTERCARD" | "ZMPOP" | "ZUNION" => {
-                from(1).take(count(arguments, 0)).collect()
-            }
+            "LMPOP" | "SDIFFCARD" | "SINTERCARD" | "SUNIONCARD" | "ZDIFF" | "ZINTER"
+            | "ZINTERCARD" | "ZMPOP" | "ZUNION" => from(1).take(count(arguments, 0)).collect(),
             "ZDIFFSTORE" | "ZINTERSTORE" | "ZUNIONSTORE" => {
                 let sources = from(2).take(count(arguments, 1));
                 from(0).take(1).chain(sources).collect()
@@ -128,8 +129,19 @@ impl<'a> Command<'a> {
                 let (_, streams) = self.stream_options();
                 streams[..streams.len() / 2].into()
             }
-            _ => from(0).take(1).collect(),
-        }
+            "ARCOUNT" | "ARDEL" | "ARDELRANGE" | "ARGET" | "ARGETRANGE" | "ARGREP" | "ARINFO"
+            | "ARINSERT" | "ARLASTITEMS" | "ARLEN" | "ARMGET" | "ARMSET" | "ARNEXT" | "AROP"
+            | "ARRING" | "ARSCAN" | "ARSEEK" | "ARSET" | "DELEX" | "DELIFEQ" | "DIGEST"
+            | "EXPIRETIME" | "HEXPIRE" | "HEXPIREAT" | "HEXPIRETIME" | "HGETDEL" | "HGETEX"
+            | "HPERSIST" | "HPEXPIRE" | "HPEXPIREAT" | "HPEXPIRETIME" | "HPTTL" | "HSETEX"
+            | "HTTL" | "INCREX" | "PEXPIRETIME" | "SORT_RO" | "VADD" | "VCARD" | "VDIM"
+            | "VEMB" | "VGETATTR" | "VINFO" | "VISMEMBER" | "VLINKS" | "VRANDMEMBER" | "VRANGE"
+            | "VREM" | "VSETATTR" | "VSIM" | "XACKDEL" | "XDELEX" | "XNACK" => {
+                from(0).take(1).collect()
+            }
+            name if signature(name).is_some() => from(0).take(1).collect(),
+            _ => return None,
+        })
     }
 
     /// Returns the key of the last `STORE` or `STOREDIST` among the options, which begin at index
@@ -237,6 +249,23 @@ pub(super) mod tests {
         }
     }
 
+    #[test]
+    fn the_keys_of_newer_commands_are_known_or_left_to_the_server() {
+        for (line, expected) in [
+            ("SUNIONCARD 2 a b APPROX", Some("a b")),
+            ("SDIFFCARD 2 a b", Some("a b")),
+            ("LMOVEM a b LEFT RIGHT", Some("a b")),
+            ("ZMOVE a b MIN", Some("a b")),
+            ("BLESS SET a NO-EVICT", Some("a")),
+            ("JSON.MSET a $ 1 b $ 2", None),
+        ] {
+            let keys = Command::from_parts(line.split(' ').map(str::as_bytes).collect()).keys();
+            let keys = keys.map(|it| it.join(&b' '));
+            assert_eq!(keys.as_deref(), expected.map(str::as_bytes), "{line}");
+        }
+        assert!(refusal(&[b"BZMOVE"]).is_some() && refusal(&[b"BLMOVEM"]).is_some());
+    }
+
     /// The arguments are small numbers, so that they are also valid as a key count.
     #[test]
     fn keys_are_those_that_servers_find() {
@@ -258,19 +287,17 @@ pub(super) mod tests {
                     // The command does not accept these arguments.
                     Err(_) => return false,
                 };
-                let own: BTreeSet<_> = Command::from_parts(bytes)
-                    .keys()
-                    .into_iter()
-                    .map(<[u8]>::to_vec)
-                    .collect();
+                let Some(own) = Command::from_parts(bytes).keys() else {
+                    return false;
+                };
+                let own: BTreeSet<_> = own.into_iter().map(<[u8]>::to_vec).collect();
                 assert_eq!(own, found, "{edition:?}: {command:?}");
                 compared += 1;
                 true
             };
             for (name, arity, _) in commands(&server) {
-                // `POST` and `Host:` only exist to reject HTTP requests. Names with a dot belong to
-                // modules.
-                let is_none = ["post", "host:"].contains(&&*name) || name.contains('.');
+                // `POST` and `Host:` only exist to reject HTTP requests.
+                let is_none = ["post", "host:"].contains(&&*name);
                 let is_own = !is_none && refusal(&[name.as_bytes()]).is_none();
                 let arguments = match usize::try_from(arity) {
                     Ok(arity) => &digits[..arity - 1],

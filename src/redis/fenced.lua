@@ -3,12 +3,13 @@
 -- KEYS: the fence key; then the commands' keys, unless the user's ACL keeps them from being declared.
 -- ARGV: 1 the fence; 2 the fence key's TTL in seconds, or 0; 3 a key in the same hash slot that does not
 --       exist; 4 what a migration of the slot refuses: "all", "missing" keys, or "" for nothing;
---       5 the class of each command; 6 "multi" for a transaction, "pipeline", or "" for a pipeline that
---       leaves out 7 to 9; 7 a second fence key, or ""; 8 "foreign" if an undeclared key hashes to
---       another slot; 9 the number of those keys, and the keys;
+--       5 the class of each command; 6 the resource's key, or "" if it is among the commands' keys;
+--       7 "multi" for a transaction, "pipeline", or "" for a pipeline that leaves out 8 to 10;
+--       8 a second fence key, or ""; 9 "foreign" if an undeclared key hashes to another slot;
+--       10 the number of those keys, and the keys;
 --       then for each command the number of its parts, and the parts.
 -- A class is "r" (read), "w" (write), "m" (write that needs memory), "7" (write that is valid from
--- Redis 7.0 on), or "?" (ask the server).
+-- Redis 7.0 on), "?" (ask the server), or "k" (ask it for the command's keys too).
 -- Replies with the commands' replies, then the numbers of those that are errors, then an empty map,
 -- which shows the client's protocol. The errors are sent as text: some clients would take a nested
 -- error for a refusal of the script, and send it again.
@@ -26,7 +27,7 @@ if not ARGV[1] then return (is_redis_6 or redis.acl_check_cmd('MULTI')) and 1 or
 -- Otherwise Redis 6.2 may be configured to refuse a write after TTL.
 if is_redis_6 then redis.replicate_commands() end
 
-local fence, scratch_key, refused_in_migration, form = ARGV[1], ARGV[3], ARGV[4], ARGV[6]
+local fence, scratch_key, refused_in_migration, form = ARGV[1], ARGV[3], ARGV[4], ARGV[7]
 
 -- Returns the error that the command `name` has outside a script, given the text that it has inside.
 local function native_error(text, name)
@@ -43,8 +44,8 @@ local function native_error(text, name)
 end
 
 -- The usual call is a pipeline with one fence key and no undeclared keys. Its slot is not migrating,
--- and neither the stored fence nor its TTL is higher. Any other call, or an error, changes nothing here.
-local is_ready = false
+-- and neither the stored fence nor its expiry is higher. Any other call, or an error, changes nothing here.
+local is_ready, expires, second_key = false, true, nil
 if form == '' and not is_redis_6 and ARGV[2] ~= '0' then
   local key = KEYS[1]
   local found = refused_in_migration == '' and 1 or redis_pcall('EXISTS', key, scratch_key)
@@ -53,13 +54,14 @@ if form == '' and not is_redis_6 and ARGV[2] ~= '0' then
     is_ready = found == 0 or found == 1
   elseif not highest.err and #highest == #fence and highest <= fence then
     local left = redis_pcall('TTL', key)
-    is_ready = type(left) == 'number' and left >= 0 and left <= ARGV[2] + 0
+    is_ready, expires = type(left) == 'number' and left <= ARGV[2] + 0, left ~= -1
   end
-  is_ready = is_ready and not redis_pcall('SET', key, fence, 'EX', ARGV[2]).err
+  is_ready = is_ready
+    and not (expires and redis_pcall('SET', key, fence, 'EX', ARGV[2]) or redis_pcall('SET', key, fence)).err
 end
 
 -- The nils reserve room. The commands follow ARGV[checks_end].
-local replies, checks_end, store_fence = { nil, nil, nil, nil }, 6, nil
+local replies, checks_end, store_fence = { nil, nil, nil, nil }, 7, nil
 if not is_ready then
   local function error_of(reply)
     return type(reply) == 'table' and reply.err
@@ -83,11 +85,12 @@ if not is_ready then
   end
 
   local is_transaction, other_key = form == 'multi', ''
-  if form ~= '' then other_key, checks_end = ARGV[7], 9 + ARGV[9] end
-  local has_hidden_keys = checks_end > 9
+  if form ~= '' then other_key, checks_end = ARGV[8], 10 + ARGV[10] end
+  local has_hidden_keys = checks_end > 10
+  local has_unknown_keys = ARGV[5]:find('k', 1, true)
 
-  local second_key, cluster_error
-  if other_key ~= '' or refused_in_migration ~= '' or has_hidden_keys then
+  local cluster_error
+  if other_key ~= '' or refused_in_migration ~= '' or has_hidden_keys or has_unknown_keys then
     -- Returns true if Redis Cluster would refuse a command on the key: it is in another hash slot, or
     -- the slot is migrating and the key is not here. The second result is an error if the user may
     -- not ask. After a command with keys of two slots, Valkey 9.1 fails every later script, so there
@@ -108,17 +111,40 @@ if not is_ready then
       return type(call('CLUSTER', 'KEYSLOT', KEYS[1])) == 'number' and (if_in_doubt or not rawget(_G, 'server'))
     end
 
+    local migrating = { err = 'TRYAGAIN the hash slot of this fenced write is migrating' }
+    local cross_slot = { err = "CROSSSLOT Keys in request don't hash to the same slot" }
+
+    -- Returns an error if a cluster would refuse a key of the command in ARGV[first] to ARGV[last].
+    local function check_unknown_keys(first, last)
+      local keys = call('COMMAND', 'GETKEYS', unpack(ARGV, first, last))
+      if has_code(keys, 'NOPERM') then
+        return { err = keys.err .. ' (a fenced call needs +command to find the keys of ' .. ARGV[first] .. ')' }
+      end
+      -- Any other error is that of a command without keys, or of one that fails wherever it runs.
+      local slot = call('CLUSTER', 'KEYSLOT', KEYS[1])
+      for _, key in ipairs(keys) do
+        if type(slot) == 'number' and call('CLUSTER', 'KEYSLOT', key) ~= slot then return cross_slot end
+        if cluster_refuses(key, true) then return cluster_refuses(scratch_key) and migrating or cross_slot end
+      end
+    end
+
     -- Returns the error that refuses the call because of its keys, if any.
     local function check_keys()
-      local migrating = { err = 'TRYAGAIN the hash slot of this fenced write is migrating' }
-      local cross_slot = { err = "CROSSSLOT Keys in request don't hash to the same slot" }
-      local has_foreign_key = has_hidden_keys and ARGV[8] ~= ''
+      -- Outside a cluster, a script may use any key.
+      local last = checks_end
+      for number = 1, has_unknown_keys and is_cluster(true) and #ARGV[5] or 0 do
+        local first = last + 2
+        last = last + 1 + ARGV[last + 1]
+        local refusal = ARGV[5]:sub(number, number) == 'k' and check_unknown_keys(first, last)
+        if refusal then return refusal end
+      end
+      local has_foreign_key = has_hidden_keys and ARGV[9] ~= ''
       -- An undeclared key may have yet to be imported, and would look absent. Only a command with
       -- two keys fails on the importing server.
       local reply = has_hidden_keys and call('EXISTS', KEYS[1], scratch_key)
       if error_of(reply) then return has_code(reply, 'NOPERM') and reply or migrating end
       if has_foreign_key and is_cluster(true) then return cross_slot end
-      for at = 10, checks_end do
+      for at = 11, checks_end do
         reply = is_redis_6 and is_transaction and call('EXISTS', ARGV[at])
         if has_code(reply, 'NOPERM') then return { err = 'EXECABORT ' .. reply.err } end
         if cluster_refuses(ARGV[at], has_foreign_key) then return cross_slot end
@@ -160,6 +186,7 @@ if not is_ready then
     end
   end
   if cluster_error then return cluster_error end
+  expires = fence_keys[2] ~= '0'
 
   -- Returns an error if the fence could not be stored. The first time, the keys still have their TTLs.
   function store_fence(is_first_time)
@@ -209,7 +236,7 @@ if not is_ready then
     local function try(class, first, last)
       local name = ARGV[first]
       if class == 'r' then return call(unpack(ARGV, first, last)) end
-      if class == '?' or name:upper() == 'PUBLISH' then return end
+      if class == '?' or class == 'k' or name:upper() == 'PUBLISH' then return end
       local arguments = { scratch_key }
       for index = 2, last - first do arguments[index] = scratch_key end
       local reply = call(name, unpack(arguments))
@@ -222,7 +249,7 @@ if not is_ready then
     local function rejection(class, first, last)
       local name, known_class = ARGV[first], class
       if class == '7' and is_redis_6 then return native_error(WRONG_ARITY, name) end
-      if class == '?' then class = look_up(first, last) end
+      if class == '?' or class == 'k' then class = look_up(first, last) end
       if error_of(class) then return class end
       if not is_redis_6 then
         -- The arity is right by now. Some servers crash here if it is not.
@@ -300,5 +327,19 @@ while ARGV[last + 1] do
   end
   replies[number] = reply
 end
+
+-- A `volatile-*` policy evicts only keys that expire, so the fence must not expire while its data does
+-- not. A write that leaves no such data gives the fence an expiry again.
+if ARGV[2] ~= '0' and (expires or ARGV[5]:find('[^r]')) then
+  local is_lasting = ARGV[6] ~= '' and redis_pcall('TTL', ARGV[6]) == -1
+  for at = 2, #KEYS do is_lasting = is_lasting or redis_pcall('TTL', KEYS[at]) == -1 end
+  for at = 11, checks_end do is_lasting = is_lasting or redis_pcall('TTL', ARGV[at]) == -1 end
+  if is_lasting == expires then
+    for _, key in ipairs({ KEYS[1], second_key }) do
+      if is_lasting then redis_pcall('SET', key, fence, 'XX') else redis_pcall('SET', key, fence, 'XX', 'EX', ARGV[2]) end
+    end
+  end
+end
+
 replies[number + 1], replies[number + 2] = failed, { map = {} }
 return replies

@@ -48,7 +48,11 @@ fn shape(command: &Command<'_>) -> Shape {
             Pairs(&Double)
         }
         "ZRANDMEMBER" if has_scores(3) => Pairs(&Double),
-        "ZDIFF" | "ZINTER" | "ZUNION" if has_scores(2 + command.keys().len()) => Pairs(&Double),
+        "ZDIFF" | "ZINTER" | "ZUNION"
+            if has_scores(2 + command.keys().map_or(0, |it| it.len())) =>
+        {
+            Pairs(&Double)
+        }
         "HRANDFIELD" if command.has_option(3, &["WITHVALUES"]) => Pairs(&Same),
         "SDIFF" | "SINTER" | "SMEMBERS" | "SPOP" | "SUNION" => Set,
         "HGETALL" | "LCS" | "STRALGO" => Map(&[]),

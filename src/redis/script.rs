@@ -8,11 +8,15 @@ use redis::{
 };
 
 use super::commands::{Command, refused};
-use super::effects::{Effect, conflicts_with_migration, effect, is_conditional_expire, may_delete};
+use super::effects::{conflicts_with_migration, effect, is_conditional_expire, may_delete};
 use super::fence_key::{FenceKeys, hash_slot};
+use super::signatures::Effect;
 use crate::proto::lease::Fence;
 
 const SOURCE: &str = include_str!("fenced.lua");
+
+/// The class of a command whose keys only the server knows.
+const UNKNOWN_KEYS: char = 'k';
 
 static SHA: LazyLock<String> = LazyLock::new(|| Script::new(SOURCE).get_hash().into());
 
@@ -54,8 +58,12 @@ pub(super) struct ScriptCall<'a> {
     pub(super) ttl_secs: u64,
     fence: Fence,
     fence_keys: FenceKeys,
-    /// The keys of all commands.
+    /// The resource's key, or nothing if it is among `keys`.
+    other_data: Vec<u8>,
+    /// The keys of all commands, as far as they are known.
     keys: BTreeSet<&'a [u8]>,
+    /// The class of each command.
+    classes: String,
     /// Whether a migrating slot could refuse a command halfway through the script, for example
     /// because it uses a key that an earlier one has deleted.
     needs_stable_slot: bool,
@@ -75,9 +83,14 @@ impl<'a> ScriptCall<'a> {
             return Err(refused("no commands".into()));
         }
         let (mut keys, mut deleted) = (BTreeSet::new(), BTreeSet::new());
-        let mut needs_stable_slot = false;
+        let (mut classes, mut needs_stable_slot) = (String::new(), false);
         for command in &commands {
-            let own = command.keys();
+            let Some(own) = command.keys() else {
+                classes.push(UNKNOWN_KEYS);
+                needs_stable_slot = true;
+                continue;
+            };
+            classes.push(class(command));
             needs_stable_slot |= own.iter().any(|key| deleted.contains(key));
             needs_stable_slot |= conflicts_with_migration(command);
             if may_delete(command) {
@@ -85,13 +98,20 @@ impl<'a> ScriptCall<'a> {
             }
             keys.extend(own);
         }
+        let other_data = if keys.contains(resource) {
+            b""
+        } else {
+            resource
+        };
         Ok(Self {
             commands,
             is_transaction,
             ttl_secs: super::DEFAULT_FENCE_TTL.as_secs(),
             fence,
             fence_keys: FenceKeys::new(resource),
+            other_data: other_data.into(),
             keys,
+            classes,
             needs_stable_slot,
         })
     }
@@ -172,7 +192,7 @@ impl<'a> ScriptCall<'a> {
         let mut call = self.without_arguments(form);
         call.arg(self.fence.get()).arg(self.ttl_secs);
         call.arg(scratch).arg(refused_in_migration);
-        call.arg(String::from_iter(self.commands.iter().map(class)));
+        call.arg(&self.classes).arg(&self.other_data[..]);
         if self.is_transaction || secondary.is_some() || form.hides_keys {
             call.arg(if self.is_transaction {
                 "multi"
@@ -194,7 +214,7 @@ impl<'a> ScriptCall<'a> {
     }
 }
 
-/// Returns the command's class, as the script describes it.
+/// Returns the class of a command with known keys, as the script describes it.
 fn class(command: &Command<'_>) -> char {
     match effect(command) {
         Some(Effect::Read) => 'r',

@@ -283,6 +283,61 @@ fn the_ttl_of_a_fence_key_is_chosen_and_never_shortened() {
     assert_eq!(query::<i64>(&mut data, "TTL {a}!f"), -1);
 }
 
+#[test]
+fn a_fence_key_expires_only_while_all_of_its_data_does() {
+    for edition in Edition::configured() {
+        let server = RedisServer::start_edition(edition, &[]);
+        let mut data = server.client();
+        // The second name has two fence keys, and a transaction takes the script's longer path.
+        for (name, fence_key, is_atomic) in [
+            ("a", "{a}!f", false),
+            ("b}", "{b}}!f", false),
+            ("c", "{c}!f", true),
+        ] {
+            for (line, expires) in [
+                ("GET NAME", true),
+                ("SET NAME 1", false),
+                ("SET side 1 EX 100", false),
+                ("GET NAME", false),
+                ("EXPIRE NAME 100", true),
+                ("PERSIST NAME", false),
+                ("DEL NAME", true),
+                ("RPUSH log 1", false),
+                ("GET NAME", false),
+                ("LPOP log", true),
+            ] {
+                let mut call = pipe();
+                if is_atomic {
+                    call.atomic();
+                }
+                let mut command = Cmd::new();
+                command.arg(Vec::from_iter(line.replace("NAME", name).split(' ')));
+                let call = call.add_command(command).fenced(name, fence(1));
+                call.exec(&mut data).unwrap();
+                let ttl: i64 = query(&mut data, &format!("TTL {fence_key}"));
+                let is_right = if expires { ttl > 100 } else { ttl == -1 };
+                assert!(is_right, "{edition:?}: {name}: {line}: {ttl}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_eviction_policy_spares_the_fence_of_lasting_data() {
+    let server = RedisServer::start();
+    let mut data = server.client();
+    run(&mut data, "SET a 1");
+    let read = Cmd::get("a");
+    read.fenced("a", fence(5)).exec(&mut data).unwrap();
+    run(&mut data, "SET cached 1 EX 100");
+    run(&mut data, "CONFIG SET maxmemory-policy volatile-lru");
+    run(&mut data, "CONFIG SET maxmemory 1");
+    assert_eq!(query::<u8>(&mut data, "EXISTS cached"), 0);
+    run(&mut data, "CONFIG SET maxmemory 0");
+    let late = Cmd::set("a", 2).fenced("a", fence(4)).exec(&mut data);
+    assert!(is_late(&late.unwrap_err()));
+}
+
 /// A write as 12706fe sends it.
 fn released_write(data: &mut Connection, fence_key: &str, number: u64) -> redis::RedisResult<()> {
     let mut write = cmd("EVAL");

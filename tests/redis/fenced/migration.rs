@@ -246,3 +246,25 @@ fn a_single_command_across_databases_is_refused_as_without_a_fence() {
         pair.reset_slot("cart");
     }
 }
+
+/// Under another name, BITOP stands for a newer command whose first argument is no key.
+#[test]
+fn the_keys_of_an_unknown_command_are_asked_of_the_server() {
+    for edition in Edition::configured() {
+        let pair = Pair::start_with(edition, &["--rename-command", "BITOP", "COMBINE"]);
+        let mut data = pair.connect_to_source(false);
+        let mut send = |source: &str| {
+            let mut write = pipe();
+            write.atomic().incr("{r}count", 1);
+            write.cmd("COMBINE").arg(&["NOT", "{r}inverse", source]);
+            write.fenced("r", fence(1)).exec(&mut data)
+        };
+        send("{r}count").unwrap();
+        let error = send("elsewhere").unwrap_err();
+        assert_eq!(error.code(), Some("CROSSSLOT"), "{edition:?}: {error}");
+        pair.begin_migration("r", |key| key == "{r}inverse");
+        let error = send("{r}count").unwrap_err();
+        assert_eq!(error.code(), Some("TRYAGAIN"), "{edition:?}: {error}");
+        assert_eq!(query::<u8>(&mut data, "GET {r}count"), 1, "{edition:?}");
+    }
+}
