@@ -516,7 +516,7 @@ impl Acquire {
     /// plain.await?;
     ///
     /// async fn count(lease: &ringlock::Guard) -> u64 {
-    ///     lease.fence().counter()
+    ///     lease.fence().get()
     /// }
     /// router.acquire("sum").with(count).await?;
     /// # Ok(()) }

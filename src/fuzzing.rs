@@ -129,14 +129,8 @@ fn view(bytes: &[u8]) {
     // The view must survive a serialization round trip.
     let nonces = view.nonces();
     let again = match view.next() {
-        None => View::stable(id.epoch, view.topology().clone(), &nonces),
-        Some(next) => View::joint(
-            id.epoch,
-            view.topology().clone(),
-            next.clone(),
-            view.since(),
-            &nonces,
-        ),
+        None => View::stable(1, view.topology().clone(), &nonces),
+        Some(next) => View::joint(1, view.topology().clone(), next.clone(), 1, &nonces),
     };
     let again = again.expect("it was valid");
     assert_eq!(

@@ -82,6 +82,7 @@ fn keys() -> Vec<Key> {
 
 fn params(view: &View, key: &Key, serial: u128) -> AcquireParams {
     AcquireParams {
+        counting: view.counting(view.place(key).slot()),
         view: view.id(),
         view_lease: TTL,
         key: key.clone(),
@@ -121,7 +122,10 @@ fn grant(
         outcome = outcome.or(effects.outcome);
     }
     let grant = outcome.expect("an outcome").expect("a grant");
-    assert_eq!(grant.fences.last().counter(), counter);
+    assert_eq!(
+        attempt.params().counting.counter(grant.fences.last()),
+        counter
+    );
 }
 
 fn attempts(criterion: &mut Criterion) {

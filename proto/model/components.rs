@@ -3,9 +3,9 @@
 pub(crate) mod additions;
 pub(crate) mod address_checks;
 pub(crate) mod bare_majority;
-pub(crate) mod counter_floors;
 pub(crate) mod evicted_counters;
 pub(crate) mod failure_detectors;
+pub(crate) mod fence_ranges;
 pub(crate) mod large_calls;
 pub(crate) mod late_waiters;
 pub(crate) mod permits;

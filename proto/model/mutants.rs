@@ -449,13 +449,25 @@ mod late_waiters {
     }
 }
 
-/// Mutants of fences after an empty restart.
-mod counter_floors {
-    use crate::components::counter_floors::{BUSY_SERVER, Mutant, is_caught};
+/// Mutants of the views' ranges of fences.
+mod fence_ranges {
+    use crate::components::fence_ranges::*;
 
     each_is_caught! { Mutant;
-        without_a_floor: NoFloor in BUSY_SERVER,
-        with_whole_seconds: WholeSeconds in BUSY_SERVER,
+        without_a_clock: NoClock in SKEWED,
+        with_a_clock_from_zero: NoOffset in UPGRADE,
+        with_a_fixed_size: FixedSize in RAPID_CHANGES,
+        with_the_whole_age: WholeAge in FAST_TIMER,
+        with_the_age_of_the_process: AgeOfProcess in RAPID_CHANGES,
+        without_a_wait_before_a_vote: NoPacing in RAPID_CHANGES,
+        without_a_wait_before_a_bootstrap: NoBootstrapPacing in RAPID_FLUSHES,
+        with_the_floor_of_a_vote_from_the_clock: FloorFromClock in NO_CLOCKS,
+        without_a_bound_on_counters: NoBound in NO_CLOCKS,
+        with_the_known_range_ignored: KnownEndIgnored in REMEMBERED,
+        with_a_bootstrap_in_the_old_format: OldFormatKept in UPGRADE,
+        with_an_old_format_above_the_clock: NoCrossing in FLAPPING_OLD,
+        with_only_epochs_compared: OnlyEpochsCompared in REMEMBERED_BY_ROUTER,
+        with_a_raise_that_earns_too: RaiseEarns in RAISED_TO_CLOCK,
     }
 }
 

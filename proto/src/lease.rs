@@ -1,6 +1,7 @@
 //! The components of a lease: its key, its holder's token, and its fencing token.
 
 mod fence;
+mod fence_range;
 mod handed_over;
 mod holder;
 mod holder_text;
@@ -22,10 +23,8 @@ use std::sync::Arc;
 
 use serde::{Serialize, Serializer};
 
-pub use self::fence::{
-    COUNTER_BITS, COUNTER_LIMIT, EPOCH_LIMIT, EPOCH_RENEWAL_THRESHOLD, Fence, FenceBlock,
-    FenceError, MAX_BLOCK,
-};
+pub use self::fence::{Fence, FenceBlock, FenceError, MAX_BLOCK};
+pub use self::fence_range::{Counting, FenceRange, MAX_RANGE_SIZE};
 pub use self::handed_over::{HandedOver, HandedOverError};
 pub use self::holder::Holder;
 use self::holder_text::HolderText;

@@ -9,7 +9,8 @@ pub mod recovery;
 
 pub use change::{additions, change_order, failover, paxos, raise, timers, transition};
 pub use configuration::{
-    cluster_name, data_loss, labels, shortfall, topology, topology_diff, view,
+    cluster_name, data_loss, labels, numbering, shortfall, token_clock, topology, topology_diff,
+    view,
 };
 pub use planned_restart::{seal, seal_gate, settling};
 pub use recovery::{

@@ -233,7 +233,7 @@ fn is_caused_by_timeouts(lease: &Lease, placement: &Placement, denied: &Denied) 
 fn is_unanswered(refusal: &Refusal) -> bool {
     match refusal {
         Refusal::Busy(_) => true,
-        Refusal::Stale(_) | Refusal::Gone => false,
+        Refusal::Stale(_) | Refusal::Gone | Refusal::OutOfFences => false,
         Refusal::Failed(error) => matches!(
             error.kind(),
             NodeErrorKind::Timeout | NodeErrorKind::Overloaded

@@ -70,9 +70,15 @@ impl Restarts {
             self.splits.count_from(failed.began);
         }
         if clock::now() < self.deadline {
+            // B16: a renewal is a vote, for which a short TTL would leave a single attempt no time.
+            let until = if failed.view_nodes.needs_renewal() {
+                self.limits.deadline
+            } else {
+                Some(self.deadline)
+            };
             if failed.is_outdated
                 && self.views < MAX_VIEW_RESTARTS
-                && failed.view_nodes.catch_up(Some(self.deadline)).await?
+                && failed.view_nodes.catch_up(until).await?
             {
                 self.views += 1;
                 return Ok(true);

@@ -14,12 +14,14 @@ use crate::cluster::control::reply_time::ReplyTime;
 use crate::error::{Cause, Error, KeptOut, NodeCause};
 use crate::node::{Node, ReplyTimeout, ReplyTo, Sink};
 use crate::proto::confirmation::{Confirmations, Probe};
-use crate::proto::lease::{EPOCH_RENEWAL_THRESHOLD, Key, Ttl};
+use crate::proto::lease::{Key, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
-use crate::proto::membership::failover::{Delay, Move, may_fail_over};
+use crate::proto::membership::failover::{Move, may_fail_over};
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
-use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request, ViewId};
+use crate::proto::node::message::{
+    Answer, FenceCounterId, NodeError, NodeErrorKind, Reply, Request, ViewId,
+};
 use crate::proto::operation::machine::{Refusal, confirms_view};
 use crate::proto::quorum::{Placement, majority};
 use crate::proto::time::Instant;
@@ -158,7 +160,11 @@ impl ViewNodes {
         if self.newest().is_some() {
             return Ok(true);
         }
-        let refreshed = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
+        let mut refreshed = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
+        // B16: if another router's vote has renewed the range, the next poll finds its view.
+        while refreshed.has_more && self.needs_renewal() && self.newest().is_none() {
+            refreshed = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
+        }
         match refreshed.error {
             Some(error) if self.newest().is_none() => Err(error),
             _ => Ok(refreshed.made_progress || self.newest().is_some()),
@@ -248,11 +254,6 @@ impl ViewNodes {
             {
                 self.refresh.wake();
             }
-            Ok(Reply::Granted { counter } | Reply::Permits { counter, .. })
-                if *counter > EPOCH_RENEWAL_THRESHOLD =>
-            {
-                self.refresh.mark_fences_exhausted(own.epoch);
-            }
             Err(error) if error.kind() == NodeErrorKind::Denied && self.joins(from) => {
                 let cause = NodeCause::failed(&self.handle(from).name, error.clone());
                 if self.locked_out_by.set(cause).is_ok() {
@@ -275,6 +276,21 @@ impl ViewNodes {
         self.handle(from).meter.on_reply(answer, took);
     }
 
+    /// Wakes the reconciler if `answer` shows that the fence counter `slot` needs a new range (B16).
+    #[inline]
+    pub(crate) fn watch_counter(&self, slot: FenceCounterId, answer: &Answer) {
+        if let Ok(Reply::Granted { counter } | Reply::Permits { counter, .. }) = *answer
+            && self.view.counting(slot).needs_renewal(counter)
+        {
+            self.refresh.request_renewal(self.view.id().epoch);
+        }
+    }
+
+    /// Returns true if the view's range of fences is running out.
+    pub(crate) fn needs_renewal(&self) -> bool {
+        self.refresh.epoch_to_renew() == self.view.id().epoch
+    }
+
     /// Returns true if `error` may mean that a change has removed `node`, and its server has been
     /// stopped since (G13). That server can no longer tell this router about the newer view.
     fn may_be_removed(&self, node: NodeIndex, error: &NodeError) -> bool {
@@ -294,6 +310,7 @@ impl ViewNodes {
                     && (self.refresh.has_first_steps() || self.newest().is_some());
                 may_be_out || self.may_be_removed(*node, error)
             }
+            Refusal::OutOfFences => true,
             _ => refusal.is_stale(),
         }
     }
@@ -422,10 +439,7 @@ impl ViewNodes {
         let Some(own) = own.filter(|_| !self.view.out().contains(name)) else {
             return error;
         };
-        if own.delay == Some(Delay::RateLimit) {
-            return error
-                .with_note("its failover is delayed after earlier ones: see `ringlock status`");
-        } else if !own.is_near_failover(&self.view, clock::now()) {
+        if !own.is_near_failover(&self.view, clock::now()) {
             return error;
         }
         let seconds = own.ends_at.saturating_since(clock::now()).as_secs() + 1;

@@ -104,6 +104,10 @@ impl From<Refusal> for Cause {
             Refusal::Gone => Self::Gone,
             Refusal::Stale(Some(view)) => Self::OtherView(view),
             Refusal::Stale(None) => Self::NoView,
+            Refusal::OutOfFences => Self::Failed(NodeError::new(
+                NodeErrorKind::NotReady,
+                "the view's fencing tokens are used up, and a new range needs the votes of a majority of the nodes: check them with `ringlock status`",
+            )),
             Refusal::Failed(error) => Self::Failed(error),
         }
     }

@@ -316,7 +316,13 @@ impl<'a> Executor<'a> {
                 return Ok(POLL_INTERVAL);
             }
         }
-        match proposer::decide(&view, handles, proposal).await? {
+        let own = self.rebalancer.leases.nodes();
+        let known_at = if own.view.id() == view.id() {
+            own.created_at
+        } else {
+            clock::now()
+        };
+        match proposer::decide(&view, known_at, handles, proposal).await? {
             Vote::Decided(view) => {
                 self.blocked_since = None;
                 self.follow(*view, handles)?;

@@ -14,14 +14,13 @@ use crate::proto::escape::for_display;
 use crate::proto::lease::Key;
 use crate::proto::membership::additions::only_adds;
 use crate::proto::membership::topology::{Node, PermitLimit, Topology, TopologyError};
-use crate::proto::membership::view::{DOCUMENT_VERSION, Nonces, View};
+use crate::proto::membership::view::{Nonces, View};
 use crate::proto::node::message::ViewId;
 use crate::proto::quorum::majority;
 use crate::proto::time::with_drift_margin;
 
-/// The newest supported format version of a plan. A plan has the same format version as the view
-/// documents that it produces.
-const PLAN_FORMAT_VERSION: u32 = DOCUMENT_VERSION;
+/// The newest supported format version of a plan. A plan has the version that its topologies need.
+const PLAN_FORMAT_VERSION: u32 = 4;
 
 /// The maximum length of a displayed parse error, in bytes. The error may quote the plan.
 const MAX_DETAIL: usize = 300;

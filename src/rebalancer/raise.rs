@@ -9,7 +9,7 @@ use crate::cluster::control::proposer::{self, Vote};
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::resume::resume_on_drop;
 use crate::proto::lease::Fence;
-use crate::proto::membership::raise::{RaiseLimit, target_epoch};
+use crate::proto::membership::raise::{RaiseLimit, target_floor};
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
 use crate::rebalancer::executor::{Executor, too_few_votes};
@@ -18,15 +18,15 @@ use crate::rebalancer::executor::{Executor, too_few_votes};
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl Rebalancer {
-    /// Moves the cluster to an epoch in which every new fencing token is higher than `above`.
+    /// Makes every new fencing token of the cluster higher than `above`.
     ///
-    /// Call it after a total data loss, with the highest fence that any protected resource has
-    /// stored; see the [guide](crate::guide::operations#raise-the-fencing-tokens).
+    /// Call it if a protected resource has stored a higher token: one of another lock system, or of a
+    /// lost cluster whose clocks were ahead. See the [guide](crate::guide::operations#raise-the-fencing-tokens).
     /// **It cannot be undone.** Locks stay available, and leases that were granted earlier keep
     /// their fences.
     ///
-    /// Succeeds only when every member serves such an epoch; a member that lost its data is
-    /// readmitted first, and `progress` reports that wait. If the epoch is high enough already,
+    /// Succeeds only when every member serves a view with such tokens; a member that lost its data is
+    /// readmitted first, and `progress` reports that wait. If the tokens are high enough already,
     /// there is no vote, so the call can be repeated.
     ///
     /// A process that retains a lease may hand out its lower fences for up to `retain`, and a
@@ -35,7 +35,7 @@ impl Rebalancer {
     /// # Errors
     /// [`RebalanceError::RaiseRefused`] and [`UnderWay`](RebalanceError::UnderWay): this call
     /// raised nothing. [`RaiseIncomplete`](RebalanceError::RaiseIncomplete): some members do
-    /// not serve the new epoch. [`TooFewVotes`](RebalanceError::TooFewVotes),
+    /// not serve the new view. [`TooFewVotes`](RebalanceError::TooFewVotes),
     /// [`Superseded`](RebalanceError::Superseded) and [`Cluster`](RebalanceError::Cluster).
     ///
     /// # Cancel safety
@@ -92,16 +92,20 @@ impl Rebalancer {
         raised: &View,
     ) -> Result<Result<(), RebalanceError>, RebalanceError> {
         let (view, handles) = (&view_nodes.view, view_nodes.handles());
-        Ok(match proposer::decide(view, handles, raised).await? {
-            Vote::Decided(decided) => {
-                let members = self.leases.membership.registry().members(&decided)?;
-                driver::broadcast_view(&decided, &members, &[]);
-                self.leases.membership.advance_to(*decided, members);
-                Ok(())
-            }
-            Vote::Overtaken => Err(RebalanceError::Superseded { view: view.id() }),
-            Vote::TooFew { voted, refusals } => Err(too_few_votes(view, handles, voted, refusals)),
-        })
+        Ok(
+            match proposer::decide(view, view_nodes.created_at, handles, raised).await? {
+                Vote::Decided(decided) => {
+                    let members = self.leases.membership.registry().members(&decided)?;
+                    driver::broadcast_view(&decided, &members, &[]);
+                    self.leases.membership.advance_to(*decided, members);
+                    Ok(())
+                }
+                Vote::Overtaken => Err(RebalanceError::Superseded { view: view.id() }),
+                Vote::TooFew { voted, refusals } => {
+                    Err(too_few_votes(view, handles, voted, refusals))
+                }
+            },
+        )
     }
 }
 
@@ -120,7 +124,6 @@ fn raised_view(
     let handles = view_nodes.handles().iter();
     let clocks = handles.filter_map(|handle| handle.node.wall_clock());
     let now = clocks.fold(clock::wall(), Duration::min);
-    let epoch = target_epoch(view.id().epoch, above, limit, now)?;
-    let raised = epoch.map(|epoch| view.repeated_in(epoch));
-    Ok(raised.transpose()?)
+    let floor = target_floor(view.fences(), above, limit, now)?;
+    Ok(floor.map(|floor| view.raised(0, floor)).transpose()?)
 }

@@ -49,7 +49,7 @@ pub(crate) fn refused(key: &Key, error: &Error) {
 
 /// A lease begins.
 pub(crate) fn granted(key: &Key, fence: Fence, ttl: Duration) {
-    emit!(DEBUG, LEASE, event = "granted", %key, fence = fence.get(), ttl_ms = ttl.as_millis() as u64, "granted");
+    emit!(DEBUG, LEASE, event = "granted", %key, %fence, ttl_ms = ttl.as_millis() as u64, "granted");
 }
 
 /// An extend failed; the lease keeps its previous end.
@@ -59,27 +59,27 @@ pub(crate) fn extend_failed(key: &Key, refused: usize) {
 
 /// A lease ended while it was held.
 pub(crate) fn lease_lost(key: &Key, fence: Option<Fence>, reason: Loss) {
-    emit!(WARN, LEASE, event = "lost", %key, fence = fence.map(Fence::get), %reason, "a lease was lost");
+    emit!(WARN, LEASE, event = "lost", %key, fence = fence.map(field::display), %reason, "a lease was lost");
 }
 
 /// The holder releases a lease.
 pub(crate) fn released(key: &Key, fence: Fence) {
-    emit!(DEBUG, LEASE, event = "released", %key, fence = fence.get(), "released");
+    emit!(DEBUG, LEASE, event = "released", %key, %fence, "released");
 }
 
 /// The holder hands a lease over, for another process to adopt.
 pub(crate) fn handed_over(key: &Key, fence: Fence) {
-    emit!(DEBUG, LEASE, event = "handed_over", %key, fence = fence.get(), "handed over");
+    emit!(DEBUG, LEASE, event = "handed_over", %key, %fence, "handed over");
 }
 
 /// The nodes no longer had a lease that should have lasted.
 pub(crate) fn released_too_late(key: &Key, fence: Fence) {
-    emit!(WARN, LEASE, event = "released_too_late", %key, fence = fence.get(), "the nodes no longer had the lease although it had not expired: was it deleted manually, or was a clock stepped?");
+    emit!(WARN, LEASE, event = "released_too_late", %key, %fence, "the nodes no longer had the lease although it had not expired: was it deleted manually, or was a clock stepped?");
 }
 
 /// Too few nodes answered a release: it is repeated in the background.
 pub(crate) fn release_unanswered(key: &Key, fence: Fence, causes: &dyn fmt::Display) {
-    emit!(DEBUG, LEASE, event = "release_unanswered", %key, fence = fence.get(), causes = %Plain(causes), "a release got no reply: retrying");
+    emit!(DEBUG, LEASE, event = "release_unanswered", %key, %fence, causes = %Plain(causes), "a release got no reply: retrying");
 }
 
 /// A release did not get through; the entry's ttl frees the key.
@@ -318,7 +318,7 @@ pub(crate) fn first_start(view: ViewId, adopted: usize, nodes: usize) {
     emit!(INFO, VIEW, event = "first_start", %view, adopted, nodes, "bootstrapped");
 }
 
-/// A bootstrap took the time-based epoch from the slowest clock.
+/// A bootstrap took its time from the slowest clock.
 pub(crate) fn clocks_disagree(view: ViewId, offsets: &str) {
     const RISK: &str = "the bootstrap used the slowest clock, so fencing tokens may have decreased if the servers lost their latest state: correct the clocks, and see `ringlock raise-fences --help`";
     emit!(WARN, VIEW, event = "clocks_disagree", %view, offsets = %Plain(offsets), "the clocks disagree; {RISK}");
@@ -505,7 +505,7 @@ pub(crate) async fn traced<T>(
         Err(error) => Outcome::from_error(error),
     };
     if let Some(fence) = result.as_ref().ok().and_then(fence) {
-        span.clone().record("fence", fence.get());
+        span.clone().record("fence", field::display(fence));
     }
     result
 }

@@ -18,3 +18,4 @@ mod server_identity;
 mod short_jobs;
 mod snapshots;
 mod split_brain;
+mod total_loss;

@@ -6,11 +6,13 @@ use ringlock::proto::membership::placeholder::excluded_at;
 use ringlock::proto::time::with_drift_margin;
 use ringlock::rebalancer::{Change, RaiseLimit};
 use ringlock::{
-    Config, Error, Fence, Guard, Init, IntoConfig, NodeConfig, PermitLimit, Router, RouterBuilder,
+    Config, Error, Guard, Init, IntoConfig, NodeConfig, PermitLimit, Router, RouterBuilder,
 };
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::shim::{self, Shim};
-use ringlock_test_support::{KEY, RENEWED_TTL, RedisServer, eventually, ms, name, wait_until};
+use ringlock_test_support::{
+    KEY, RENEWED_TTL, RedisServer, eventually, hours_above, is_fence_of, ms, name, wait_until,
+};
 
 use crate::rebalancing::{apply, key_of};
 
@@ -94,6 +96,7 @@ async fn a_client_that_is_cut_off_with_the_old_primary_loses_its_lease_first() {
     let holder = holder.connect().await.unwrap();
     let key = key_of(&holder, "a");
     let first = holder.acquire(&key).keep_alive().await.unwrap();
+    let epoch = holder.view().id().epoch;
 
     links.iter().for_each(|link| link.set(Mode::Stall));
     target.set(servers[3].socket());
@@ -101,7 +104,7 @@ async fn a_client_that_is_cut_off_with_the_old_primary_loses_its_lease_first() {
     let rival = builder(&urls).connect().await.unwrap();
     let second = succeed(&rival, &key, &first).await;
     assert!(failed_over.elapsed() >= with_drift_margin(MAX_TTL + VIEW_LEASE));
-    assert_eq!(second.fence().epoch(), first.fence().epoch() + 2);
+    assert_eq!(rival.view().id().epoch, epoch + 2);
 
     // Back in the network, the holder's router leaves the old primary and excludes no node.
     let view = rival.view();
@@ -112,7 +115,7 @@ async fn a_client_that_is_cut_off_with_the_old_primary_loses_its_lease_first() {
         .wait(READMISSION_TIMEOUT)
         .await
         .unwrap();
-    assert_eq!(third.fence().epoch(), view.id().epoch);
+    assert!(is_fence_of(&view, third.fence()));
     assert!(rival.try_acquire(&key).await.unwrap_err().is_contention());
 }
 
@@ -197,7 +200,7 @@ async fn a_router_does_not_take_over_a_node_that_serves_another_cluster() {
     let links = [0, 1, 2].map(|node| Proxy::in_mode(servers[node].socket(), Mode::Pass));
     let router = builder(&links.each_ref().map(Proxy::url));
     let router = router.replicas(3).connect().await.unwrap();
-    let above = Fence::new(router.view().id().epoch + 100, 1).unwrap();
+    let above = hours_above(router.view().fences().end().try_into().unwrap(), 100);
     let rebalancer = router.rebalancer();
     let raised = rebalancer.raise_fences(above, RaiseLimit::OneYear, |_| {});
     raised.await.unwrap();
@@ -411,7 +414,7 @@ async fn a_router_that_names_the_old_primary_follows_the_address_in_the_view() {
         .unwrap();
     servers[0].restart();
     until_refused(&direct, "is held by").await;
-    assert_eq!(direct.view().id().epoch, held.fence().epoch());
+    assert!(is_fence_of(&direct.view(), held.fence()));
 }
 
 #[tokio::test]
@@ -480,7 +483,12 @@ async fn a_sealed_server_that_evicts_after_its_restart_waits() {
         .wait(READMISSION_TIMEOUT)
         .await
         .unwrap();
-    assert_eq!(guard.fence().epoch(), before + 2, "it was excluded first");
+    assert!(is_fence_of(&watcher.view(), guard.fence()));
+    assert_eq!(
+        watcher.view().id().epoch,
+        before + 2,
+        "it was excluded first"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

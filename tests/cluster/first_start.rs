@@ -6,8 +6,8 @@ use ringlock::proto::node::message::Nonce;
 use ringlock::{ConnectProgress, Init, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, RedisCluster, RedisServer, TEST_TIMEOUT, TestNode, least_user, ms,
-    name, node,
+    ARMS, Arm, Cluster, KEY, RedisCluster, RedisServer, TEST_TIMEOUT, TestNode, is_fence_of,
+    least_user, ms, name, node,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -177,7 +177,8 @@ async fn a_process_that_knows_the_cluster_is_not_overtaken() {
         };
         let (guard, view) = tokio::join!(knowing.acquire(KEY).wait(LONG), starts);
         assert!(view.epoch > 1_000, "{arm:?}: {view}");
-        assert_eq!(guard.unwrap().fence().epoch(), view.epoch, "{arm:?}");
+        assert_eq!(knowing.view().id(), view, "{arm:?}");
+        assert!(is_fence_of(&knowing.view(), guard.unwrap().fence()));
     }
 }
 

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use ringlock::proto::membership::numbering::Numbering;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::{NodeState, NodeStatus, Nonce, Reply, Request};
 use ringlock::{
     Cause, Config, Error, Fence, Guard, Init, NodeConfig, OnMismatch, Router, RouterBuilder, ViewId,
 };
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, KEY, RedisServer, TestNode, ms, name, node, pause_since,
+    ARMS, Arm, Cluster, KEY, RedisServer, TestNode, is_fence_of, ms, name, node, pause_since,
 };
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -364,7 +365,7 @@ async fn a_cluster_that_lost_everything_starts_again_above_its_fences() {
                     .connect()
             };
             let routers = [connect().await.unwrap(), connect().await.unwrap()];
-            let mut highest = Fence::new(0, 1).unwrap();
+            let mut highest = Fence::try_from(1_u64).unwrap();
             for _ in 0..2 {
                 for _ in 0..5 {
                     let guard = granted(&routers[0], KEY).await;
@@ -397,7 +398,9 @@ async fn next_view(cluster: &Cluster, epoch: u32) -> View {
     for (nonce, node) in nonces.values_mut().zip(&cluster.nodes) {
         *nonce = status(node).await.nonce.unwrap();
     }
-    View::stable(epoch, known.topology().clone(), &nonces).unwrap()
+    let floor = Numbering::of_epoch(epoch + 1).fences.floor;
+    let numbering = known.numbering().raised(epoch, floor);
+    View::numbered(numbering, known.topology().clone(), &nonces).unwrap()
 }
 
 #[tokio::test]
@@ -407,9 +410,9 @@ async fn a_newer_view_is_followed_and_a_lower_never() {
             let cluster = Cluster::start(arm, 3);
             let router = short(cluster.builder()).replicas(replicas);
             let (runtime, router) = RouterRuntime::connect(router).await;
-            let first = router.try_acquire(KEY).await.unwrap().fence();
-            let old = next_view(&cluster, first.epoch() + 1).await;
-            let new = next_view(&cluster, first.epoch() + 6).await;
+            let first = router.view().id().epoch;
+            let old = next_view(&cluster, first + 1).await;
+            let new = next_view(&cluster, first + 6).await;
             for node in &cluster.nodes {
                 let nonce = status(node).await.nonce.unwrap();
                 assert_eq!(adopt(node, &new, &nonce).await, Reply::Done);
@@ -418,11 +421,7 @@ async fn a_newer_view_is_followed_and_a_lower_never() {
                 assert_eq!(serving(node).await, Some(new.id()), "{arm:?}");
             }
             let guard = router.acquire(KEY).await.unwrap();
-            assert_eq!(
-                guard.fence().epoch(),
-                new.id().epoch,
-                "{arm:?} n={replicas}"
-            );
+            assert!(is_fence_of(&new, guard.fence()), "{arm:?} n={replicas}");
             assert_eq!(router.route(KEY).unwrap().view, new.id());
             let highest = guard.fence();
             guard.release().await.unwrap();
@@ -441,7 +440,7 @@ async fn a_newer_view_is_followed_and_a_lower_never() {
             drop(pause);
             let guard = granted(&router, KEY).await;
             assert!(guard.fence() > highest, "{arm:?}: {:?}", guard.fence());
-            assert!(guard.fence().epoch() > new.id().epoch, "{arm:?}");
+            assert!(router.view().id().epoch > new.id().epoch, "{arm:?}");
         }
     }
 }
@@ -458,7 +457,7 @@ async fn a_newer_view_is_followed_without_the_node_that_hangs() {
         .await
         .unwrap();
     let held = router.acquire(KEY).await.unwrap();
-    let new = next_view(&cluster, held.fence().epoch() + 1).await;
+    let new = next_view(&cluster, router.view().id().epoch + 1).await;
     for node in &cluster.nodes {
         let nonce = status(node).await.nonce.unwrap();
         assert_eq!(adopt(node, &new, &nonce).await, Reply::Done);
@@ -763,7 +762,7 @@ async fn a_majority_that_lost_its_data_starts_again_above_its_fences() {
                 let routers = [connect().await.unwrap(), connect().await.unwrap()];
                 let guard = granted(&routers[0], KEY).await;
                 let mut highest = guard.fence();
-                let first = highest.epoch();
+                let first = routers[0].view();
                 guard.release().await.unwrap();
                 for &node in lost {
                     cluster.nodes[node].wipe();
@@ -779,7 +778,7 @@ async fn a_majority_that_lost_its_data_starts_again_above_its_fences() {
                         assert!(guard.fence() > highest, "{what}");
                         highest = guard.fence();
                         drop(guard);
-                        if highest.epoch() > first {
+                        if !is_fence_of(&first, highest) {
                             break;
                         }
                         tokio::time::sleep(ms(5)).await;

@@ -8,7 +8,6 @@
     reason = "a test panics where it fails, and prints what it measured"
 )]
 
-mod counter_floor;
 #[cfg(feature = "test-util")]
 mod decisions;
 mod deployments;

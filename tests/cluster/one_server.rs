@@ -268,7 +268,7 @@ async fn the_default_refuses_a_cluster_that_continues_until_a_plan_changes_it() 
     };
     change(OnDataLoss::Wait).await;
     let router = with(&server, OnDataLoss::Wait).await.unwrap();
-    assert!(router.view().document().starts_with(r#"{"ringlock":1,"#));
+    assert!(!router.view().document().contains("continue!"));
     change(OnDataLoss::Continue).await;
     assert!(
         is_refused(router.acquire(KEY).await.unwrap_err()),

@@ -1,75 +1,139 @@
-//! Epochs whose fence counters are nearly exhausted.
+//! Views whose range of fences runs out (B16).
 
 use std::time::Duration;
 
 use redis::Commands;
-use ringlock::Router;
-use ringlock::proto::lease::EPOCH_RENEWAL_THRESHOLD;
-use ringlock_test_support::{Arm, Cluster, TestNode, eventually};
+use ringlock::proto::lease::Key;
+use ringlock::{Change, Fence, Router};
+use ringlock_test_support::{Arm, Cluster, TestNode, eventually, is_fence_of, ms};
 
-/// Routers wait up to a second for each other before one of them proposes the epoch.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
+const KEY: &str = "k";
 
 fn epoch(router: &Router) -> u32 {
-    router.route("k").unwrap().view.epoch
+    router.view().id().epoch
 }
 
-/// Sets every count of the epoch to `count`, as if that many locks had been granted.
-fn count_to(cluster: &Cluster, count: u64) {
+fn reweight() -> Change {
+    let (node, weight) = ("a".into(), 2);
+    Change::Reweight { node, weight }
+}
+
+/// Sets the counter of [`KEY`] as if these `quarters` of the range had been granted.
+fn use_quarters(cluster: &Cluster, router: &Router, quarters: u64) {
+    let view = router.view();
+    let slot = view.place(&Key::new(KEY).unwrap()).slot();
+    let counting = view.counting(slot);
+    let counter = counting.base + counting.range.size * quarters / 4;
     for node in &cluster.nodes {
         let TestNode::Redis(server) = node else {
             unreachable!("the arm has servers only")
         };
-        let mut client = server.client();
-        let slots: Vec<String> = client.hkeys("ringlock!c").unwrap();
-        for slot in slots {
-            let () = client.hset("ringlock!c", slot, count).unwrap();
+        let () = (server
+            .client()
+            .hset("ringlock!c", slot.to_string(), counter))
+        .unwrap();
+    }
+}
+
+/// Returns the fence of a single attempt.
+async fn lock(router: &Router) -> Fence {
+    let guard = router.try_acquire(KEY).await.unwrap();
+    let fence = guard.fence();
+    guard.release().await.unwrap();
+    fence
+}
+
+#[tokio::test]
+async fn a_range_is_renewed_at_a_quarter_and_leases_and_plans_outlast_that() {
+    for replicas in [1, 3] {
+        let cluster = Cluster::start(Arm::Redis, 3);
+        let (holder, busy) = (
+            cluster.router(replicas).await,
+            cluster.router(replicas).await,
+        );
+        let held = holder.acquire("held").await.unwrap();
+        let change = reweight();
+        let plan = holder.rebalancer().plan([change]).await.unwrap();
+        let first = busy.view();
+        use_quarters(&cluster, &busy, 1);
+        let last = lock(&busy).await;
+        assert!(is_fence_of(&first, last));
+        let is_renewed = || epoch(&busy) == first.id().epoch + 1;
+        eventually(RENEWAL_TIMEOUT, "the range is renewed", is_renewed).await;
+        assert_eq!(busy.view().fences().floor, first.fences().end());
+        let next = lock(&holder).await;
+        assert!(next > last && is_fence_of(&busy.view(), next));
+        // The lease of the earlier view is extended in the later one.
+        held.extend().await.unwrap();
+        assert_eq!(epoch(&holder), first.id().epoch + 1, "it goes on by itself");
+        let rebalancer = holder.rebalancer();
+        let is_joint = || holder.view().next().is_some();
+        tokio::select! {
+            result = rebalancer.apply(&plan, |_| {}) => panic!("{result:?}"),
+            () = eventually(RENEWAL_TIMEOUT, "the change begins", is_joint) => {}
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_call_fails_at_the_end_of_ten_ranges() {
+    for replicas in [1, 3] {
+        let cluster = Cluster::start(Arm::Redis, 3);
+        let (first, second) = (
+            cluster.router(replicas).await,
+            cluster.router(replicas).await,
+        );
+        let mut highest = lock(&first).await;
+        for _ in 0..10 {
+            let before = epoch(&first);
+            use_quarters(&cluster, &first, 4);
+            // With one replica, this key has the same counter, and both routers renew it.
+            let (fence, other) = tokio::join!(lock(&first), second.try_acquire("other"));
+            assert!(fence > std::mem::replace(&mut highest, fence));
+            other.unwrap().release().await.unwrap();
+            assert_eq!(epoch(&first), before + 1);
         }
     }
 }
 
 #[tokio::test]
-async fn an_epoch_is_renewed_long_before_its_counts_end() {
-    for replicas in [1, 3] {
-        let cluster = Cluster::start(Arm::Redis, 3);
-        let routers = [
-            cluster.router(replicas).await,
-            cluster.router(replicas).await,
-        ];
-        let held = routers[0].acquire("held").keep_alive().await.unwrap();
-        let first = held.fence().epoch();
-        routers[1]
-            .acquire("k")
-            .await
-            .unwrap()
-            .release()
-            .await
-            .unwrap();
-        count_to(&cluster, EPOCH_RENEWAL_THRESHOLD);
-        let last = routers[1].acquire("k").await.unwrap();
+async fn a_range_is_renewed_during_a_change_which_then_completes() {
+    let cluster = Cluster::start(Arm::Redis, 3);
+    let builder = cluster.builder().ttl(ms(1_000)).configure(|config| {
+        (config.router.max_ttl, config.router.view_lease) = (ms(2_000), ms(1_000));
+    });
+    let router = builder.connect().await.unwrap();
+    let rebalancer = router.rebalancer();
+    let change = reweight();
+    let plan = rebalancer.plan([change]).await.unwrap();
+    let (applied, ()) = tokio::join!(rebalancer.apply(&plan, |_| {}), async {
+        let is_joint = || router.view().next().is_some();
+        eventually(RENEWAL_TIMEOUT, "the change begins", is_joint).await;
+        let (before, joint) = (lock(&router).await, router.view());
+        use_quarters(&cluster, &router, 4);
+        assert!(lock(&router).await > before);
+        let renewed = router.view();
+        assert_eq!(renewed.id().epoch, joint.id().epoch + 1);
         assert_eq!(
-            (last.fence().epoch(), last.fence().counter()),
-            (first, EPOCH_RENEWAL_THRESHOLD + 1)
+            (renewed.next(), renewed.since()),
+            (joint.next(), joint.since())
         );
-        for router in &routers {
-            eventually(RENEWAL_TIMEOUT, "the epoch is renewed", || {
-                epoch(router) == first + 1
-            })
-            .await;
-        }
-        assert_eq!(last.loss(), None);
-        let fence = last.fence();
-        last.release().await.unwrap();
-        let next = routers[0].acquire("k").await.unwrap();
-        assert!(next.fence() > fence);
-        assert!(
-            next.fence().counter() < EPOCH_RENEWAL_THRESHOLD,
-            "{:?}",
-            next.fence()
-        );
-        // The lease of the earlier epoch is extended in the later one.
-        held.extend().await.unwrap();
-        assert_eq!(epoch(&routers[0]), first + 1, "it goes on by itself");
-        held.release().await.unwrap();
-    }
+    });
+    applied.unwrap();
+}
+
+#[tokio::test]
+async fn a_cluster_that_cannot_vote_says_so_at_the_end_of_its_range() {
+    let cluster = Cluster::start(Arm::Redis, 2);
+    let router = cluster.router(1).await;
+    let before = lock(&router).await;
+    use_quarters(&cluster, &router, 4);
+    let other = &cluster.nodes[usize::from(&*router.route(KEY).unwrap().owner == "a")];
+    other.stop();
+    let error = router.try_acquire(KEY).await.unwrap_err();
+    assert!(error.is_transient(), "{error}");
+    assert!(format!("{error:#}").contains("used up"), "{error:#}");
+    other.start();
+    assert!(router.acquire(KEY).await.unwrap().fence() > before);
 }

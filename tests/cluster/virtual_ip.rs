@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringlock::Router;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
-use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, is_waiting};
+use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, is_fence_of, is_waiting};
 
 const MAX_TTL: Duration = Duration::from_secs(9);
 
@@ -94,7 +94,11 @@ async fn a_lease_on_the_old_primary_ends_before_the_successor_grants_one() {
     assert!(old.remaining().is_zero(), "the key has two holders");
     assert!(new.fence() > old.fence());
     let other = router.acquire("other").await.unwrap();
-    assert_eq!(other.fence().epoch(), new.fence().epoch());
+    assert!(
+        [other, new]
+            .iter()
+            .all(|it| is_fence_of(&newcomer.view(), it.fence()))
+    );
 }
 
 #[tokio::test]
@@ -105,7 +109,7 @@ async fn a_router_follows_the_address_without_a_new_process() {
     pair.point_at(1);
     eventually(MAX_TTL, "the lease ends", || old.remaining().is_zero()).await;
     let new = router.acquire("other").await.unwrap();
-    assert!(new.fence().epoch() > old.fence().epoch());
+    assert!(new.fence() > old.fence() && !is_fence_of(&router.view(), old.fence()));
 }
 
 #[tokio::test]
@@ -123,7 +127,11 @@ async fn failed_checks_and_a_flapping_address_cause_no_outage() {
     }
     assert!(!lease.remaining().is_zero());
     let other = router.acquire("other").await.unwrap();
-    assert_eq!(other.fence().epoch(), lease.fence().epoch());
+    assert!(
+        [other, lease]
+            .iter()
+            .all(|it| is_fence_of(&router.view(), it.fence()))
+    );
 }
 
 #[tokio::test]

@@ -14,7 +14,8 @@ use ringlock::{
 };
 use ringlock_test_support::sentinel::{SERVICE, Sentinel};
 use ringlock_test_support::{
-    MARGIN, RedisServer, TEST_TIMEOUT, ms, pause_since, until_ok, wait_until,
+    MARGIN, RedisServer, TEST_TIMEOUT, hours_above, is_fence_of, ms, pause_since, until_ok,
+    wait_until,
 };
 
 /// Longer than a failover takes on a busy machine.
@@ -235,7 +236,7 @@ async fn a_failover_on_request() {
     });
     let next = granted(&router, &key).await;
     assert!(next.fence() > fence);
-    assert!(next.fence().epoch() > fence.epoch(), "let in by a vote");
+    assert!(!is_fence_of(&router.view(), fence), "let in by a vote");
     assert_eq!(next.release().await.unwrap(), Released::InTime);
 }
 
@@ -761,7 +762,7 @@ async fn stops_a_silent_old_primary(leader_dies: bool) {
 async fn raise_and_promote_an_empty_replica(watched: &Watched) -> Fence {
     let router = builder().node("a", watched.url()).connect().await.unwrap();
     let first = router.acquire("job").await.unwrap().fence();
-    let above = Fence::new(first.epoch() + 100, 1).unwrap();
+    let above = hours_above(first, 100);
     let rebalancer = router.rebalancer();
     let raised = rebalancer.raise_fences(above, RaiseLimit::OneYear, |_| {});
     raised.await.unwrap();
@@ -964,7 +965,7 @@ async fn follows_to_a_new_node(first: String, entry: String, url: String) {
     let plan = rebalancer.plan([change]).await.unwrap();
     rebalancer.apply(&plan, |_| {}).await.unwrap();
     let guard = granted(&running, &key_of_a(&operator)).await;
-    assert_eq!(guard.fence().epoch(), operator.view().id().epoch);
+    assert!(is_fence_of(&operator.view(), guard.fence()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

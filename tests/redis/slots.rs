@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ringlock::{Guard, Init, Permits, Released, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
-use ringlock_test_support::{RedisCluster, TEST_TIMEOUT, eventually, ms, until_ok};
+use ringlock_test_support::{RedisCluster, TEST_TIMEOUT, eventually, is_fence_of, ms, until_ok};
 use tokio::runtime::Handle;
 
 const MAX_TTL: Duration = Duration::from_secs(3);
@@ -70,7 +70,7 @@ async fn moves(edition: Edition, happens: impl FnOnce(&mut RedisCluster, &str)) 
     assert!(held.loss().is_some(), "two hold it");
     assert!(next.fence() > held.fence());
     assert!(
-        next.fence().epoch() > held.fence().epoch(),
+        !is_fence_of(&other.view(), held.fence()),
         "let in by a vote"
     );
 

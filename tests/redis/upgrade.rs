@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use redis::Commands;
 use ringlock::node::redis::{RedisNode, RedisOptions};
 use ringlock::proto::lease::{Key, Token, Ttl};
+use ringlock::proto::membership::numbering::Numbering;
 use ringlock::proto::membership::topology::{Node, Override, PermitLimit, Topology};
 use ringlock::proto::membership::view::{Nonces, View};
 use ringlock::proto::node::message::{Ballot, FenceCounterId, Reply, Request, ViewId};
-use ringlock::{Change, Config, Error, Fence, Format, Init, NodeConfig, OnMismatch, Plan, Router};
+use ringlock::{Change, Config, Error, Format, Init, NodeConfig, OnMismatch, Plan, Router};
 use ringlock_test_support::node::{DEADLINE_MARGIN, ask};
 use ringlock_test_support::{RedisServer, TEST_TIMEOUT, eventually, ms, pause_since, wait_until};
 use serde_json::{Value, json};
@@ -166,7 +167,8 @@ fn values() {
     };
     let keys = ["orders/1", "orders/2", "billing/1", "\u{fc}"];
     let places: BTreeMap<&str, Value> = keys.iter().map(|&key| (key, place(key))).collect();
-    let fence = Fence::new(3, COUNTER).unwrap();
+    let counting = Numbering::of_epoch(3).counting(FenceCounterId::SINGLE);
+    let fence = counting.block(COUNTER, 1).unwrap().last();
     let written = json!({
         "token": token().to_string(),
         "token without label": Token::new(1, None).to_string(),
@@ -465,10 +467,10 @@ async fn a_router_goes_on_where_0_1_left_off() {
     for key in (0..40).map(|key| format!("k{key}")) {
         let guard = router.acquire(&key).await.unwrap();
         let owner = &*router.route(&key).unwrap().owner;
-        assert_eq!(guard.fence().epoch(), 1);
+        assert_eq!(guard.fence().get() >> 44, 1);
         // c was only waiting to be let in: it had counted nothing.
         assert!(
-            owner == "c" || guard.fence().counter() > COUNTER,
+            owner == "c" || guard.fence().get() > (1 << 44) + COUNTER,
             "{owner}: {guard:?}"
         );
         guard.release().await.unwrap();
@@ -498,7 +500,11 @@ async fn a_router_goes_on_where_0_1_left_off() {
     let plan = rebalancer.plan([change]).await.unwrap();
     rebalancer.apply(&plan, |_| {}).await.unwrap();
     let guard = router.acquire("k").await.unwrap();
-    assert!(guard.fence() > last && guard.fence().epoch() > 1);
+    assert!(guard.fence() > last && guard.fence().get() >> 44 > 1);
+    assert!(
+        router.view().document().starts_with(r#"{"ringlock":1,"#),
+        "the format stays"
+    );
     guard.release().await.unwrap();
 }
 
@@ -509,7 +515,7 @@ fn upgrade(servers: &[RedisServer]) -> ViewId {
         .replacen("\"epoch\":1", "\"epoch\":2", 1);
     let document = document.replacen(
         "{\"ringlock\":1",
-        "{\"shards\":{\"a\":[1]},\"ringlock\":5",
+        "{\"shards\":{\"a\":[1]},\"ringlock\":6",
         1,
     );
     let id = ViewId {
@@ -540,7 +546,7 @@ async fn a_view_of_a_later_version_is_reported_by_its_format_version() {
             .await
             .expect_err("the nodes serve another view");
         assert!(!error.is_contention(), "{error}");
-        if format!("{error:#}").contains("format version 5") {
+        if format!("{error:#}").contains("format version 6") {
             assert!(format!("{error:#}").contains("upgrade"), "{error}");
             break;
         }
@@ -564,7 +570,7 @@ async fn a_view_of_a_later_version_is_reported_by_its_format_version() {
         .expect_err("it cannot read the view");
     let text = format!("{error:#}");
     assert!(
-        text.contains("format version 5") && text.contains("format version 4"),
+        text.contains("format version 6") && text.contains("format version 5"),
         "{text}"
     );
 }
@@ -588,7 +594,7 @@ async fn a_router_goes_on_where_0_2_2_left_off() {
     let view = router.view();
     assert!(view.topology().failover() && view.out().contains("c"));
     let guard = router.acquire("orders/42").await.unwrap();
-    assert!(guard.fence().epoch() >= view.id().epoch);
+    assert!(guard.fence().get() > view.fences().floor);
     assert_ne!(&*router.route("orders/42").unwrap().owner, "c");
     wait_until(Duration::from_secs(30), "node c is readmitted", || {
         servers[2].client().exists("ringlock!id").unwrap()

@@ -88,11 +88,14 @@ struct Recorded {
     answer: Value,
 }
 
+/// The fields that the changelog has removed: JSON readers rounded these tokens.
+const REMOVED: [&str; 2] = ["fence", "fence_at_most"];
+
 /// Whether `present` has everything that `recorded` has.
 fn assert_has(present: &Value, recorded: &Value, path: &str) {
     match (recorded, present) {
         (Value::Object(fields), Value::Object(own)) => {
-            for (name, value) in fields {
+            for (name, value) in fields.iter().filter(|it| !REMOVED.contains(&it.0.as_str())) {
                 let path = format!("{path}.{name}");
                 let own = own.get(name).unwrap_or_else(|| panic!("{path} is gone"));
                 assert_has(own, value, &path);
@@ -104,6 +107,8 @@ fn assert_has(present: &Value, recorded: &Value, path: &str) {
             }
             assert_eq!(items.is_empty(), own.is_empty(), "{path}");
         }
+        // The fences of a new cluster are no longer ahead of the clock.
+        (_, Value::Null) if path.ends_with("epoch_ahead_until") => {}
         (Value::Null, _) | (_, Value::Null) => assert_eq!(recorded, present, "{path}"),
         _ => {
             let kind = std::mem::discriminant(recorded);

@@ -1,7 +1,6 @@
 //! A cache evicts the fence counter of its single-owner keys, and nothing else (A6). Every sequence of
 //! a few grants, evictions and STATUS requests is checked.
 
-use ringlock_proto::lease::Fence;
 use ringlock_proto::node::lossy::{COUNTER_BASE, Lossy, has_lost_counter};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +20,8 @@ struct World {
     counter: u64,
     /// The last count on the current connection.
     last_count: u64,
-    last_fence: Option<Fence>,
+    /// The epoch and the count of the last fence.
+    last_fence: Option<(u32, u64)>,
 }
 
 impl World {
@@ -55,7 +55,7 @@ impl World {
         if is_lost {
             return Some(self.connected());
         }
-        let fence = Fence::new(self.epoch, self.counter);
+        let fence = Some((self.epoch, self.counter));
         self.last_count = self.counter;
         (fence > std::mem::replace(&mut self.last_fence, fence)).then_some(self)
     }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant as Clock;
 
 use ringlock_proto::lease::{Permit, Token};
-use ringlock_proto::membership::topology::{PermitLimit, Topology};
+use ringlock_proto::membership::topology::PermitLimit;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{Reply, Request};
@@ -181,6 +181,7 @@ impl Explored {
         caller.attempts += 1;
         let params = AcquireParams {
             view: view.id(),
+            counting: view.counting(placement.slot()),
             view_lease: view.view_lease(),
             key: key().permit_among(permit, limit),
             token: self.permit_scenario.token(who, caller.attempts),

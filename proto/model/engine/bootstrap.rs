@@ -12,20 +12,18 @@ use ringlock_proto::membership::bootstrap::{Bootstrap, History, Report, Step, St
 use ringlock_proto::membership::former_primary::was_bypassed;
 use ringlock_proto::membership::identity::stored_view;
 use ringlock_proto::membership::quarantine_record::QuarantineRecord;
+use ringlock_proto::membership::token_clock;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeStatus, Reply, Request};
 use ringlock_proto::time::Instant;
 
-use crate::engine::cluster::{earlier_view, home, home_of, member, name};
+use crate::engine::cluster::{earlier_view, epoch, home, home_of, member, name};
 use crate::engine::cow::Shared;
 use crate::engine::faults::{self, ask};
 use crate::engine::properties::{Claim, Seen};
 use crate::engine::scenario::{Loss, Mutant, Source, at, span, starter_clock};
 use crate::engine::world::{Explored, World};
-
-/// The time from 1970 to 2020, the origin of time-derived epochs.
-const EPOCH_ORIGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Starter {
@@ -255,8 +253,7 @@ impl Explored {
             self.see(Seen::TakenOver);
         }
         // A slow clock is years behind.
-        let hours = self.time_based_epoch(world);
-        let today = EPOCH_ORIGIN + Duration::from_secs(3600) * hours;
+        let today = self.wall_clock(world);
         let clock = |home: usize| {
             let is_slow = self.scenario.slow_clocks.contains(&home);
             if is_slow { Duration::ZERO } else { today }
@@ -351,7 +348,7 @@ impl Explored {
 
     fn write(&self, mut view: View) -> Arc<View> {
         if self.scenario.is(Mutant::BootstrapBelow) {
-            view = View::stable(1, view.topology().clone(), &view.nonces()).unwrap();
+            view = View::stable(epoch(1), view.topology().clone(), &view.nonces()).unwrap();
         }
         let view = Arc::new(view);
         self.library.store_document(&view);
@@ -396,10 +393,16 @@ fn has_forced_record(status: &NodeStatus) -> bool {
 }
 
 impl Explored {
-    /// Returns the time-based epoch, which exceeds every earlier one (D13) except a raised one.
-    pub(crate) fn time_based_epoch(&self, world: &World) -> u32 {
+    /// Returns the Unix time, whose epoch and fences exceed all earlier ones (D13) except raised ones.
+    fn wall_clock(&self, world: &World) -> Duration {
         let passed = world.decided.last().filter(|_| !self.scenario.raises);
-        passed.unwrap_or(&self.first).id().epoch + 2
+        let seconds = passed
+            .unwrap_or(&self.first)
+            .id()
+            .epoch
+            .saturating_sub(epoch(0))
+            + 2;
+        token_clock::time_of(token_clock::ORIGIN) + Duration::from_secs(seconds.into())
     }
 
     /// Whether fences decrease if a bootstrap installs `view`. The model's clients never use a lower

@@ -8,6 +8,8 @@ use parking_lot::Mutex;
 use ringlock_proto::lease::Key;
 use ringlock_proto::membership::data_loss::OnDataLoss;
 use ringlock_proto::membership::identity::stored_view;
+use ringlock_proto::membership::numbering::epoch_from_time;
+use ringlock_proto::membership::token_clock;
 use ringlock_proto::membership::topology::{Node, Topology};
 use ringlock_proto::membership::view::{Nonces, View};
 use ringlock_proto::node::message::ViewId;
@@ -129,6 +131,12 @@ pub(crate) const FIRST_NONCE: &str = "nonce-1";
 /// The nonce that quarantine assigns when a cluster is initialized again.
 pub(crate) const SECOND_NONCE: &str = "nonce-2";
 
+/// Returns the epoch with this `number`, counted from the start of the token clock. Each has fences of
+/// its own, and the time-based epoch reaches it after that many seconds.
+pub(crate) fn epoch(number: u32) -> u32 {
+    epoch_from_time(token_clock::time_of(token_clock::ORIGIN)) + number
+}
+
 /// The views that a scenario defines; all others are decided during the run.
 pub(crate) fn given(scenario: &Scenario) -> Vec<Arc<View>> {
     let plan = scenario.plan();
@@ -139,7 +147,7 @@ pub(crate) fn given(scenario: &Scenario) -> Vec<Arc<View>> {
     };
     let mut aims = scenario.coordinators.iter().copied().flatten();
     let topology = topology.with_failover(aims.any(|it| matches!(it, Aim::Out(_))));
-    let mut views = vec![View::stable(1, topology, &nonces).unwrap()];
+    let mut views = vec![View::stable(epoch(1), topology, &nonces).unwrap()];
     let cut = |plan: Plan| Plan {
         nodes: (1, plan.nodes.1),
         ..plan
@@ -152,11 +160,20 @@ pub(crate) fn given(scenario: &Scenario) -> Vec<Arc<View>> {
     };
     views.extend(second.map(|(plan, nonce)| {
         let nonces = plan.nonces(&plan, |_| nonce.into());
-        View::stable(2, plan.topology(), &nonces).unwrap()
+        View::stable(epoch(2), plan.topology(), &nonces).unwrap()
     }));
     if let Some(next) = &scenario.joint {
         let nonces = plan.nonces(next, |_| FIRST_NONCE.into());
-        views.push(View::joint(2, plan.topology(), next.topology(), 2, &nonces).unwrap());
+        views.push(
+            View::joint(
+                epoch(2),
+                plan.topology(),
+                next.topology(),
+                epoch(2),
+                &nonces,
+            )
+            .unwrap(),
+        );
     }
     views.into_iter().map(Arc::new).collect()
 }
@@ -190,7 +207,7 @@ pub(crate) fn earlier_view(source: Source) -> View {
     };
     let nonces = plan.nonces(&plan, |_| EARLIER_NONCE.into());
     let topology = plan.topology().named("earlier").with_key_prefix("earlier:");
-    View::stable(40, topology, &nonces).unwrap()
+    View::stable(epoch(40), topology, &nonces).unwrap()
 }
 
 /// Returns the view from before the second node was retired.
@@ -203,5 +220,5 @@ pub(crate) fn view_of_retired_node() -> View {
 
 pub(crate) fn earlier_view_of(plan: Plan) -> View {
     let nonces = plan.nonces(&plan, |_| faults::RETIRED_NONCE.into());
-    View::stable(1, plan.topology(), &nonces).unwrap()
+    View::stable(epoch(1), plan.topology(), &nonces).unwrap()
 }

@@ -333,7 +333,7 @@ impl Explored {
 /// Returns a retired node that serves a view with `plan` and an earlier cluster name.
 fn referral(plan: Plan) -> Observation {
     let view = View::stable(
-        1,
+        crate::engine::cluster::epoch(1),
         plan.topology().named("earlier"),
         &earlier_view_of(plan).nonces(),
     )

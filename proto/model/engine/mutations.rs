@@ -142,7 +142,10 @@ pub(crate) fn pass_on(
     let fence = lease_state.reuse(lasts_until, (ttl, true), None, now, 0.0)?;
     match scenario.mutant {
         Some(Mutant::FenceTwice) => before,
-        Some(Mutant::RetainedOverView) => Fence::new(in_force.id().epoch, fence.counter()),
+        Some(Mutant::RetainedOverView) => {
+            let count = lease_state.base().at.fences().count_of(fence)?;
+            Fence::try_from(in_force.fences().floor + count).ok()
+        }
         _ => Some(fence),
     }
 }
@@ -179,15 +182,14 @@ pub(crate) fn proposal(scenario: &Scenario, view: View) -> View {
         Some(next) if scenario.is(Mutant::NoJointPhase) => {
             let mut nonces = view.nonces();
             nonces.retain(|name, _| next.nodes.iter().any(|node| node.name == *name));
-            View::stable(view.id().epoch, next.clone(), &nonces).unwrap()
+            View::numbered(view.numbering(), next.clone(), &nonces).unwrap()
         }
         None if scenario.is(Mutant::OutForgotten) && view.plans_since() == view.id().epoch => {
-            View::stable(view.id().epoch, view.topology().clone(), &view.nonces()).unwrap()
+            View::numbered(view.numbering(), view.topology().clone(), &view.nonces()).unwrap()
         }
-        None if scenario.raises => {
-            let epoch = view.id().epoch + BOOTSTRAP_EPOCH_GAP;
-            View::stable(epoch, view.topology().clone(), &view.nonces()).unwrap()
-        }
+        None if scenario.raises => view
+            .raised(view.id().epoch + BOOTSTRAP_EPOCH_GAP, 0)
+            .unwrap(),
         _ => view,
     }
 }

@@ -76,7 +76,7 @@ impl Client {
                 if grant.wrote_back {
                     context.model.see(Seen::WroteBack);
                 }
-                if op.view.id().epoch > 1 {
+                if op.view.id().epoch > crate::engine::cluster::epoch(1) {
                     context.model.see(Seen::Moved);
                 }
                 if op.view.next().is_some() {
@@ -113,7 +113,7 @@ impl Client {
         let (Some(lease), Work::Driven(driver)) = (&mut self.lease, op.work) else {
             return;
         };
-        let (placement, epoch) = (*driver.machine().placement(), op.view.id().epoch);
+        let (placement, fences) = (*driver.machine().placement(), op.view.fences());
         let has_gap = match context.model.scenario.loss {
             Some(Loss::Vanish | Loss::Forced) => op.has_gap,
             _ => lease.has_gap,
@@ -138,7 +138,7 @@ impl Client {
                     context.broken = Some(Claim::NoExtendAfterGrant);
                 }
                 assert!(*until >= record.valid_until(), "an extend never shortens");
-                if record.fence().map(Fence::epoch) != Some(epoch) {
+                if record.fence().and_then(|it| fences.count_of(it)).is_none() {
                     context.model.see(Seen::Carried);
                 }
                 lease.has_gap = false;
@@ -176,7 +176,7 @@ impl Client {
         (fence, is_shared): (Fence, bool),
     ) {
         let fence = if context.model.scenario.is(Mutant::NoEpochInFence) {
-            fence.counter()
+            fence.get() - self.view.fences().floor.min(fence.get())
         } else {
             fence.get()
         };

@@ -160,7 +160,7 @@ impl Explored {
                 *nonce = faults::status(&world.nodes[home_of(name)]).nonce?;
             }
         }
-        is_due.then(|| View::stable(view.id().epoch, view.topology().clone(), &nonces).unwrap())
+        is_due.then(|| View::numbered(view.numbering(), view.topology().clone(), &nonces).unwrap())
     }
 
     /// Lets a mutant treat a lagging member as if it served `view`.

@@ -302,7 +302,10 @@ impl Explored {
         let aims = self.scenario.coordinators.iter().copied().flatten();
         let mut goals = aims.filter_map(|aim| match aim {
             Aim::Reach(_, to) => Some(to.topology() == *view.topology()),
-            Aim::Out(nodes) => Some(view.id().epoch > 1 && view.out().len() == nodes.len()),
+            Aim::Out(nodes) => Some(
+                view.id().epoch > crate::engine::cluster::epoch(1)
+                    && view.out().len() == nodes.len(),
+            ),
             Aim::Keep | Aim::KeepRetired | Aim::Abort | Aim::Outdate => None,
         });
         view.next().is_none() && goals.next_back() == Some(true)

@@ -4,54 +4,22 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 
-use serde::de::Error;
+use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-/// The number of low bits of a fence that hold the per-epoch counter.
-pub const COUNTER_BITS: u32 = 44;
-
-/// The exclusive upper bound of a counter. Lua numbers are doubles, which are exact up to 2^53.
-pub const COUNTER_LIMIT: u64 = 1 << COUNTER_BITS;
-
-/// The counter value at which the cluster should move to the next epoch, which resets the counters
-/// (B16). The remaining range lasts for weeks, in case the cluster cannot vote right away.
-pub const EPOCH_RENEWAL_THRESHOLD: u64 = COUNTER_LIMIT / 4;
-
-/// The exclusive upper bound of an epoch, chosen so that a fence fits in a signed 64-bit database
-/// column.
-pub const EPOCH_LIMIT: u32 = 1 << (63 - COUNTER_BITS);
 
 /// A fencing token: a number that grows with every grant of a key. The guarded resource keeps
 /// the highest that it has seen and refuses any lower one.
 ///
-/// `epoch << 44 | counter`; compare it as a number. See Martin Kleppmann, “How
-/// to do distributed locking” (2016), for why a lock needs one.
+/// Only its order has a meaning. See Martin Kleppmann, “How to do distributed locking” (2016), for why a
+/// lock needs one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[doc(alias("fencing token", "FencingToken"))]
 pub struct Fence(NonZeroU64);
 
 impl Fence {
-    /// Creates a fence. Returns `None` if either part is out of range, or if both are zero.
-    #[inline]
-    pub fn new(epoch: u32, counter: u64) -> Option<Self> {
-        let is_in_bounds = epoch < EPOCH_LIMIT && counter < COUNTER_LIMIT;
-        let number = NonZeroU64::new(u64::from(epoch) << COUNTER_BITS | counter);
-        number.filter(|_| is_in_bounds).map(Self)
-    }
-
     /// Returns the number to pass to the protected resource. It is below 2^63.
     pub const fn get(self) -> u64 {
         self.0.get()
-    }
-
-    /// Returns the epoch of the view under which the fence was granted.
-    pub const fn epoch(self) -> u32 {
-        (self.get() >> COUNTER_BITS) as u32
-    }
-
-    /// Returns the counter value within the epoch.
-    pub const fn counter(self) -> u64 {
-        self.get() & (COUNTER_LIMIT - 1)
     }
 }
 
@@ -71,18 +39,17 @@ pub struct FenceBlock {
 
 impl FenceBlock {
     /// Creates the block of `count` fences that ends at `last`. Returns `None` if `count` is zero
-    /// or exceeds the counter of `last`.
+    /// or exceeds `last`.
     #[inline]
     pub fn new(last: Fence, count: u16) -> Option<Self> {
         let spare = count.checked_sub(1)?;
-        (last.counter() > spare.into()).then_some(Self { last, spare })
+        (last.get() > spare.into()).then_some(Self { last, spare })
     }
 
     /// Returns the fence of the current holder.
     #[inline]
     pub fn current(self) -> Fence {
-        // The counter is above `spare`, so that the number stays above zero and in
-        // its epoch.
+        // `last` is above `spare`, so the number stays above zero.
         let number = self.last.get() - u64::from(self.spare);
         NonZeroU64::new(number).map_or(self.last, Fence)
     }
@@ -156,18 +123,48 @@ impl FromStr for Fence {
     }
 }
 
-/// Serializes the fence as a number.
+/// Serializes the fence as a string in human-readable formats, because many JSON readers round numbers
+/// of this size. Other formats get a `u64`.
 impl Serialize for Fence {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.get().serialize(serializer)
+        if serializer.is_human_readable() {
+            serializer.collect_str(self)
+        } else {
+            serializer.serialize_u64(self.get())
+        }
     }
 }
 
-/// Deserializes a fence from a number.
+/// Deserializes a fence from a string or an integer.
 impl<'de> Deserialize<'de> for Fence {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let number = u64::deserialize(deserializer)?;
-        number.try_into().map_err(D::Error::custom)
+        if deserializer.is_human_readable() {
+            deserializer.deserialize_any(FenceVisitor)
+        } else {
+            deserializer.deserialize_u64(FenceVisitor)
+        }
+    }
+}
+
+struct FenceVisitor;
+
+impl Visitor<'_> for FenceVisitor {
+    type Value = Fence;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a fencing token, as a string or an integer")
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Fence, E> {
+        number.try_into().map_err(E::custom)
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<Fence, E> {
+        number.try_into().map_err(E::custom)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Fence, E> {
+        text.parse().map_err(E::custom)
     }
 }
 
@@ -176,26 +173,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fences_order_by_epoch_and_then_counter() {
-        let late = Fence::new(1, COUNTER_LIMIT - 1).unwrap();
-        let next = Fence::new(2, 0).unwrap();
-        assert!(late < next);
-        assert_eq!((next.epoch(), next.counter()), (2, 0));
-        assert_eq!((late.epoch(), late.counter()), (1, COUNTER_LIMIT - 1));
-        assert!(
-            Fence::new(EPOCH_LIMIT - 1, COUNTER_LIMIT - 1)
-                .unwrap()
-                .get()
-                < 1 << 63
-        );
-        assert_eq!(Fence::new(0, 0), None);
-        assert_eq!(Fence::new(EPOCH_LIMIT, 0), None);
-        assert_eq!(Fence::new(0, COUNTER_LIMIT), None);
-    }
-
-    #[test]
     fn a_block_is_handed_out_in_ascending_order() {
-        let fence = |counter| Fence::new(3, counter).unwrap();
+        let fence = |number: u64| Fence::try_from(number).unwrap();
         let mut block = FenceBlock::new(fence(7), 3).unwrap();
         for counter in [5, 6, 7] {
             assert_eq!((block.current(), block.last()), (fence(counter), fence(7)));
@@ -203,21 +182,23 @@ mod tests {
         }
         assert_eq!(block.next(), None);
         assert_eq!(FenceBlock::new(fence(7), 0), None);
-        // Counts begin at 1.
+        // Fences begin at 1.
         assert!(FenceBlock::new(fence(7), 7).is_some());
         assert_eq!(FenceBlock::new(fence(7), 8), None);
     }
 
     #[test]
     fn a_fence_survives_every_form_that_it_takes() {
-        for number in [1, 1 << COUNTER_BITS, (1 << 63) - 1] {
+        for number in [1, (1 << 62) + 1, (1 << 63) - 1] {
             let fence = Fence::try_from(number).unwrap();
             assert_eq!(u64::from(fence), number);
             assert_eq!(Fence::try_from(i64::from(fence)), Ok(fence));
             assert_eq!(fence.to_string().parse(), Ok(fence));
             let json = serde_json::to_string(&fence).unwrap();
-            assert_eq!(json, number.to_string());
-            assert_eq!(serde_json::from_str::<Fence>(&json).unwrap(), fence);
+            assert_eq!(json, format!("\"{number}\""));
+            for json in [json, number.to_string()] {
+                assert_eq!(serde_json::from_str::<Fence>(&json).unwrap(), fence);
+            }
         }
     }
 
@@ -233,6 +214,9 @@ mod tests {
         }
         for text in ["", "+1", "01", " 1", "1 ", "0x1", "1.0", "-1"] {
             assert_eq!(text.parse::<Fence>(), Err(FenceError), "{text:?}");
+        }
+        for json in ["\"0\"", "-1", "4.7e18"] {
+            assert!(serde_json::from_str::<Fence>(json).is_err(), "{json}");
         }
     }
 }

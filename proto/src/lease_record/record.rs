@@ -162,6 +162,7 @@ impl<V: ViewHandle + Clone> LeaseRecord<V> {
         let view = position.at.view();
         Some(ExtendParams {
             view: view.id(),
+            counting: view.counting(position.placement.slot()),
             view_lease: view.view_lease(),
             key: key.clone(),
             token: token.clone(),
@@ -360,7 +361,7 @@ mod tests {
     fn granted(view: &Arc<View>, by: &[&str]) -> Record {
         let mut record = Record::new(Arc::clone(view), view.place(&key(0)));
         let known = Known::vouched(voters(record.base(), by));
-        let fence = Fence::new(view.id().epoch, 1).unwrap();
+        let fence = Fence::try_from(view.fences().floor + 1).unwrap();
         record.granted(FenceBlock::new(fence, 1).unwrap(), T0 + SECOND, known);
         record
     }
@@ -379,7 +380,7 @@ mod tests {
     #[test]
     fn a_lease_is_handed_over_while_it_has_fences_and_time() {
         let (view, half) = (stable(&OLD), Ttl::new(SECOND / 2, SECOND).unwrap());
-        let fence = |counter| Fence::new(view.id().epoch, counter).unwrap();
+        let fence = |count| Fence::try_from(view.fences().floor + count).unwrap();
         let next = |record: &mut Record, keeps_alive, now| {
             record.reuse(T0 + SECOND, (half, keeps_alive), now)
         };

@@ -88,7 +88,7 @@ pub(crate) fn asked(terms: Terms) -> LeaseState<Arc<View>> {
 /// Returns a lease that all nodes granted after 100 ms, with fences for two callers.
 pub(crate) fn held(terms: Terms) -> LeaseState<Arc<View>> {
     let mut lease_state = asked(terms);
-    let last = Fence::new(lease_state.base().at.id().epoch, 2).unwrap();
+    let last = Fence::try_from(lease_state.base().at.fences().floor + 2).unwrap();
     let grant = Grant {
         fences: FenceBlock::new(last, 2).unwrap(),
         valid_until: T0 + SECOND,

@@ -253,6 +253,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         let view = self.base().at.view();
         AcquireParams {
             view: view.id(),
+            counting: view.counting(self.base().placement.slot()),
             view_lease: view.view_lease(),
             key,
             token,

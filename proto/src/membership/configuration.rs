@@ -3,7 +3,9 @@
 pub mod cluster_name;
 pub mod data_loss;
 pub mod labels;
+pub mod numbering;
 pub mod shortfall;
+pub mod token_clock;
 pub mod topology;
 pub mod topology_diff;
 pub mod view;

@@ -1,9 +1,5 @@
-//! Decides when a cluster needs a [bootstrap], and at which epoch it may start. Its submodules
-//! hold the rest of the recovery from a data loss.
-//!
-//! Readmitting members through Paxos requires a majority that kept its data. Protected resources
-//! remember earlier fences, so a bootstrapped view needs an epoch above every known one, and at
-//! least the [time-derived epoch](epoch_from_time) (T4).
+//! Decides when a cluster needs a [bootstrap]: readmitting members through Paxos requires a majority
+//! that kept its data. The submodules hold the rest of the recovery from a data loss.
 
 pub mod bootstrap;
 pub mod decision;
@@ -13,9 +9,7 @@ pub mod missed_change;
 pub mod quarantine_record;
 
 use std::fmt;
-use std::time::Duration;
 
-use crate::lease::EPOCH_LIMIT;
 use crate::membership::configuration::view::View;
 use crate::membership::servers::identity::is_replaced;
 use crate::membership::servers::placeholder::excluded_at;
@@ -23,37 +17,8 @@ use crate::node::message::{NodeState, NodeStatus, Nonce};
 use crate::quorum::majority;
 
 /// The number of epochs that a bootstrap adds to the highest known epoch, to cover views that lost
-/// members may have decided unobserved. It is small so that the time-derived epoch soon catches up.
+/// members may have decided unobserved.
 pub const BOOTSTRAP_EPOCH_GAP: u32 = 16;
-
-/// The start of 2020 as Unix time.
-const EPOCH_ORIGIN: Duration = Duration::from_secs((50 * 365 + 12) * 86_400);
-
-/// Returns the minimum epoch for a bootstrap at the Unix time `time`: the number of hours since the
-/// start of 2020.
-///
-/// A cluster that is recreated in a later hour thus starts at a higher epoch than before, even if
-/// no record of the earlier cluster remains. The result is capped at seven eighths of the epoch
-/// range, which is reached in 2072.
-pub fn epoch_from_time(time: Duration) -> u32 {
-    let hours = time.saturating_sub(EPOCH_ORIGIN).as_secs() / 3600;
-    // The top eighth of the range is reserved for membership changes.
-    hours.min(u64::from(EPOCH_LIMIT / 8 * 7)) as u32
-}
-
-/// Returns the value at which a server starts the counter of sharded keys when it leaves its quarantine
-/// for a view of `epoch` at the Unix time `time` (T12). `adopt.lua` implements this.
-///
-/// The floor grows faster than a server can grant locks, so fences keep rising if an empty restart
-/// brings back the same epoch. It is zero once the clock is hours past the epoch.
-pub fn counter_floor(epoch: u32, time: Duration) -> u64 {
-    const COUNTS_PER_MICROSECOND: u128 = 32;
-    const MAX_FLOOR: u64 = 1 << 41;
-    let start =
-        EPOCH_ORIGIN + Duration::from_secs(3600) * epoch.saturating_sub(BOOTSTRAP_EPOCH_GAP);
-    let floor = u64::try_from(time.saturating_sub(start).as_micros() * COUNTS_PER_MICROSECOND);
-    floor.ok().filter(|&it| it <= MAX_FLOOR).unwrap_or(0)
-}
 
 /// Whether a view's members can still decide the next view, and how the cluster recovers if not.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -256,15 +221,5 @@ mod tests {
             let found = vote_outlook(view, |name| seen.get(name));
             assert_eq!(found, expected, "{requests} of {}", view.len());
         }
-    }
-
-    #[test]
-    fn the_clock_epoch_exceeds_forgotten_epochs() {
-        let hours = |hours: u64| Duration::from_secs(hours * 3600);
-        let day = EPOCH_ORIGIN + hours(24);
-        assert_eq!(epoch_from_time(Duration::ZERO), 0);
-        assert_eq!(epoch_from_time(day), 24);
-        assert_eq!(epoch_from_time(day + hours(1)), 25);
-        assert!(epoch_from_time(Duration::MAX) < EPOCH_LIMIT - BOOTSTRAP_EPOCH_GAP);
     }
 }

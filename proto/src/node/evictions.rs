@@ -1,21 +1,15 @@
 //! Servers that can evict keys (PROTOCOL C3, C14 and C15).
 //!
-//! An eviction may have removed a lock, so it counts as a data loss. Recovering from one uses
-//! epochs, which are finite. This module decides which servers are accepted, and when a server
-//! evicts too often to be recovered.
+//! An eviction may have removed a lock, so it counts as a data loss. This module decides which servers
+//! are accepted, and when a server evicts too often to be recovered.
 
 use std::time::Duration;
 
-use crate::lease::EPOCH_LIMIT;
 use crate::node::message::NodeStatus;
 use crate::time::Instant;
 
 /// How long a server that evicts repeatedly must have stopped before its recovery begins.
 const QUIET_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The highest epoch in which the cluster recovers from an eviction. Higher epochs are reserved for
-/// restarts and membership changes. Neither a time-derived epoch nor a raise reaches them.
-const MAX_RECOVERED_EPOCH: u32 = EPOCH_LIMIT / 16 * 15;
 
 /// Which keys a server may evict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,15 +45,6 @@ pub fn has_evicted_since_stamp(status: &NodeStatus) -> bool {
     *stamped != *status.incarnation && before.take(2).eq(now.take(2))
 }
 
-/// Returns true if recovering this server from an eviction would use epochs that the cluster
-/// cannot spare (C15).
-pub fn is_out_of_spare_epochs(status: &NodeStatus) -> bool {
-    let is_high = status
-        .serving
-        .is_some_and(|view| view.epoch > MAX_RECOVERED_EPOCH);
-    is_high && has_evicted_since_stamp(status)
-}
-
 /// The evictions of one server, as a process has seen them at each connect.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EvictionHistory {
@@ -85,7 +70,6 @@ impl EvictionHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::message::ViewId;
 
     #[test]
     fn the_scope_follows_policy_and_limit() {
@@ -119,23 +103,5 @@ mod tests {
         assert!(!observe(21_000, 9));
         assert!(!observe(21_500, 0), "a restart is no eviction");
         assert!(!observe(60_000, 1), "the last wait has ended");
-    }
-
-    #[test]
-    fn evictions_do_not_use_the_last_epochs() {
-        let limit = MAX_RECOVERED_EPOCH;
-        let is_refused = |epoch, incarnation: &str| {
-            let status = NodeStatus {
-                serving: Some(ViewId { epoch, digest: 1 }),
-                nonce: Some("n".into()),
-                stamped: Some("run/history".into()),
-                incarnation: incarnation.into(),
-            };
-            is_out_of_spare_epochs(&status)
-        };
-        assert!(is_refused(limit + 1, "run/history/3"));
-        assert!(!is_refused(limit, "run/history/3"));
-        assert!(!is_refused(limit + 1, "run/history"));
-        assert!(!is_refused(limit + 1, "other/history/3"), "it restarted");
     }
 }

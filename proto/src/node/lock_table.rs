@@ -35,8 +35,10 @@ use std::sync::Arc;
 
 use self::member::Member;
 use crate::lease::{Key, Permit, Token, Ttl};
+use crate::membership::numbering::stores_range;
 use crate::membership::planned_restart::seal::seal_ballot;
 use crate::node::lock_table::entry::{Entry, ExtendResult, Hold};
+use crate::node::lossy::COUNTER_BASE;
 use crate::node::message::{
     Accepted, Ballot, FenceCounterId, IfMissing, Incarnation, NodeState, NodeStatus, Nonce,
     PriorState, Reply, Request, Swap, ViewId,
@@ -486,6 +488,9 @@ impl LockTable {
                     member.accepted = None;
                     self.serving = Some(view);
                     self.counters.clear();
+                    if stores_range(view.epoch) {
+                        self.counters.insert(FenceCounterId::SINGLE, COUNTER_BASE);
+                    }
                 }
                 Reply::Done
             }

@@ -8,8 +8,8 @@ use std::fmt;
 use crate::node::evictions::EvictionScope;
 use crate::node::message::{NodeError, NodeErrorKind};
 
-/// What ADOPT adds to the fence counter of single-owner keys on a lossy server (A6). A script recreates
-/// an evicted counter from zero, so a lower value shows that it was lost.
+/// Where ADOPT starts the fence counter of single-owner keys (A6): in formats 1 to 4 only on a lossy
+/// server. A script recreates an evicted counter from zero, so a lower value shows that it was lost.
 pub const COUNTER_BASE: u64 = 1 << 32;
 
 /// Why a server can lose ringlock's state unnoticed.

@@ -25,7 +25,7 @@ pub use self::error::{NodeError, NodeErrorKind};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(Rust, packed(8))]
 pub struct ViewId {
-    /// Number of the view; below [`EPOCH_LIMIT`](crate::lease::EPOCH_LIMIT).
+    /// Number of the view; below [`EPOCH_LIMIT`](crate::membership::numbering::EPOCH_LIMIT).
     pub epoch: u32,
     /// XXH3-128 of the canonical document.
     pub digest: u128,

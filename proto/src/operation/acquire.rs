@@ -23,7 +23,7 @@
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::lease::{COUNTER_LIMIT, Fence, FenceBlock};
+use crate::lease::FenceBlock;
 use crate::node::message::{Answer, Reply, Request};
 pub use crate::operation::acquire_terms::{
     AcquireParams, Denied, DenyReason, Grant, created_no_entry,
@@ -127,11 +127,8 @@ impl Attempt {
         let voter = self.params.placement.voter(from);
         match (step, voter) {
             (Step::Main, Some(voter)) => match answer {
-                // O5: the whole block of fences must fit in the counter's range. A larger value
-                // would overflow into the epoch bits.
-                Ok(Reply::Granted { counter })
-                    if (self.params.fences.into()..COUNTER_LIMIT).contains(&counter) =>
-                {
+                // O5: the whole block must fit in the view's range, or it would overlap the next view's.
+                Ok(Reply::Granted { counter }) if self.block(counter).is_some() => {
                     self.granted = self.granted.with(voter);
                     self.counters[voter.get()] = counter;
                 }
@@ -214,11 +211,16 @@ impl Attempt {
                 self.refuse(DenyReason::Unconfirmed)
             };
         };
-        let last = Fence::new(self.params.view.epoch, counter);
-        match last.and_then(|last| FenceBlock::new(last, self.params.fences)) {
+        match self.block(counter) {
             Some(fences) => self.grant(fences),
             None => self.refuse(DenyReason::Fence),
         }
+    }
+
+    /// Returns the attempt's fences for the value `counter`.
+    #[inline]
+    fn block(&self, counter: u64) -> Option<FenceBlock> {
+        self.params.counting.block(counter, self.params.fences)
     }
 
     /// Fails an attempt that can no longer reach a quorum.
@@ -374,7 +376,7 @@ impl Attempt {
     #[inline]
     fn grant(&mut self, fences: FenceBlock) -> AttemptEffects {
         debug_assert!(!self.has_failed);
-        let counter = fences.last().counter();
+        let counter = self.params.counting.counter(fences.last());
         self.stage = Stage::Granted(counter);
         let vouches = |&voter: &Voter| vouches(self.counters[voter.get()], counter);
         // X12: a confirmation extends the entries that an adoption's write-back has left out.
@@ -516,6 +518,7 @@ impl Machine for Attempt {
 
 #[cfg(test)]
 mod tests {
+    use crate::lease::{Counting, Fence};
     use std::time::Duration;
 
     use super::*;
@@ -543,6 +546,7 @@ mod tests {
 
     fn params(placement: Placement) -> AcquireParams {
         AcquireParams {
+            counting: Counting::SAMPLE,
             view: VIEW,
             view_lease: Duration::from_secs(5),
             key: Key::new("k").unwrap(),
@@ -630,7 +634,7 @@ mod tests {
     }
 
     fn fence(counter: u64) -> Fence {
-        Fence::new(VIEW.epoch, counter).unwrap()
+        Counting::SAMPLE.fence(counter)
     }
 
     fn grant(effects: AttemptEffects) -> Grant {
@@ -902,7 +906,7 @@ mod tests {
     #[test]
     fn a_counter_beyond_its_limit_is_refused() {
         let mut script = Script::among(1);
-        let effects = script.granted(0, COUNTER_LIMIT);
+        let effects = script.granted(0, Counting::SAMPLE.range.size);
         assert_eq!(refusal(effects).reason, DenyReason::Votes);
     }
 

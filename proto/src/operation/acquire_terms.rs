@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
 
-use crate::lease::{FenceBlock, Key, Token, Ttl};
+use crate::lease::{Counting, FenceBlock, Key, Token, Ttl};
 use crate::node::message::{
     Answer, IfMissing, NodeError, NodeErrorKind, Reply, Request, Swap, ViewId,
 };
@@ -18,6 +18,8 @@ use crate::time::Instant;
 pub struct AcquireParams {
     /// The view that chose the placement.
     pub view: ViewId,
+    /// How the values of the key's fence counter map to fences in that view.
+    pub counting: Counting,
     /// How long a confirmation of the view is valid.
     pub view_lease: Duration,
     /// The key to lock.

@@ -36,7 +36,7 @@
 
 use std::time::Duration;
 
-use crate::lease::{Fence, Key, Token, Ttl};
+use crate::lease::{Counting, Fence, Key, Token, Ttl};
 use crate::node::message::{Answer, IfMissing, NodeError, NodeErrorKind, Reply, Request, ViewId};
 use crate::operation::known::Known;
 use crate::operation::machine::{Effects, Event, Machine, Refusal, Step};
@@ -54,6 +54,8 @@ const NOT_CARRIED_OVER: &str =
 pub struct ExtendParams {
     /// The view that chose the placement.
     pub view: ViewId,
+    /// How the values of the key's fence counter map to fences in that view.
+    pub counting: Counting,
     /// How long a confirmation of the view is valid.
     pub view_lease: Duration,
     /// The locked key.
@@ -414,12 +416,8 @@ impl Machine for Extend {
             ttl: *ttl,
             slot: placement.slot(),
             // X1: the floor keeps later fences above this lease's block. Counters restart in each
-            // epoch (O6), so a fence from another epoch is not a floor.
-            floor: if fence.epoch() == view.epoch {
-                fence.counter()
-            } else {
-                0
-            },
+            // view (O6), so a fence from another view is not a floor.
+            floor: self.params.counting.counter(*fence),
             if_missing: if step == Step::Heal {
                 IfMissing::Recreate
             } else {
@@ -473,7 +471,8 @@ mod tests {
             view_lease: Duration::from_secs(5),
             key: Key::new("k").unwrap(),
             token: Token::new(7, None),
-            fence: Fence::new(VIEW.epoch, 12).unwrap(),
+            counting: Counting::SAMPLE,
+            fence: Counting::SAMPLE.fence(12),
             ttl: Ttl::new(TTL, TTL).unwrap(),
             placement,
             established: 1,
@@ -797,7 +796,7 @@ mod tests {
     #[test]
     fn a_fence_of_another_epoch_is_no_floor() {
         let mut params = params(group(3), &[0]);
-        params.fence = Fence::new(VIEW.epoch - 1, 12).unwrap();
+        params.fence = Fence::try_from(Counting::SAMPLE.range.floor - 12).unwrap();
         let owner = params.placement.voter(NodeIndex::new(0)).unwrap();
         let request = Extend::new(params).request(Step::Main, owner);
         assert!(matches!(request, Request::Extend { floor: 0, .. }));

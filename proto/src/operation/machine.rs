@@ -131,6 +131,8 @@ pub enum Refusal {
     Gone,
     /// The node serves another view, or none.
     Stale(Option<ViewId>),
+    /// The node has granted the lock, but its fence counter is outside the view's range (B16).
+    OutOfFences,
     /// The request failed, or the reply was unusable.
     Failed(NodeError),
 }
@@ -155,6 +157,7 @@ impl Refusal {
             Ok(Reply::Lost(None)) => Self::Gone,
             Ok(Reply::Foreign) => Self::Busy(None),
             Ok(Reply::Stale(serving)) => Self::Stale(serving),
+            Ok(Reply::Granted { .. }) => Self::OutOfFences,
             Ok(_) => Self::Failed(NodeError::new(
                 Protocol,
                 "the reply does not match the request",

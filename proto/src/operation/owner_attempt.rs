@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use ringlock_ring::NodeIndex;
 
-use crate::lease::{COUNTER_LIMIT, Fence, FenceBlock, Ttl};
-use crate::node::message::{Answer, Reply, ViewId};
+use crate::lease::{Counting, FenceBlock, Ttl};
+use crate::node::message::{Answer, Reply};
 use crate::operation::acquire::{Denied, DenyReason, Grant};
 use crate::operation::known::Known;
 use crate::operation::machine::Refusal;
@@ -19,8 +19,8 @@ use crate::time::{Instant, valid_until};
 /// [`AcquireParams`](crate::operation::acquire::AcquireParams).
 #[derive(Clone, Copy, Debug)]
 pub struct OwnerAttempt {
-    /// The view in which the node owns the key.
-    pub view: ViewId,
+    /// How the values of the owner's fence counter map to fences.
+    pub counting: Counting,
     /// How long a confirmation of the view is valid.
     pub view_lease: Duration,
     /// The TTL of the entry.
@@ -42,21 +42,18 @@ impl OwnerAttempt {
         now: Instant,
         confirmed_at: Instant,
     ) -> Result<Grant, Denied> {
-        let counter = match answer {
-            Ok(Reply::Granted { counter })
-                if (self.fences.into()..COUNTER_LIMIT).contains(&counter) =>
-            {
-                counter
-            }
-            other => {
-                return Err(Denied {
-                    reason: DenyReason::Votes,
-                    granted: 0,
-                    refusals: vec![(owner, Refusal::from_answer(other))],
-                });
-            }
+        let fences = match answer {
+            Ok(Reply::Granted { counter }) => self.counting.block(counter, self.fences),
+            _ => None,
         };
-        self.grant(counter, now, confirmed_at)
+        let Some(fences) = fences else {
+            return Err(Denied {
+                reason: DenyReason::Votes,
+                granted: 0,
+                refusals: vec![(owner, Refusal::from_answer(answer))],
+            });
+        };
+        self.grant(fences, now, confirmed_at)
             .map_err(|reason| Denied {
                 reason,
                 granted: 1,
@@ -67,7 +64,7 @@ impl OwnerAttempt {
     #[inline]
     fn grant(
         &self,
-        counter: u64,
+        fences: FenceBlock,
         now: Instant,
         confirmed_at: Instant,
     ) -> Result<Grant, DenyReason> {
@@ -80,10 +77,8 @@ impl OwnerAttempt {
         if self.t0 >= confirmed_at + self.view_lease {
             return Err(DenyReason::Unconfirmed);
         }
-        let last = Fence::new(self.view.epoch, counter);
-        let fences = last.and_then(|last| FenceBlock::new(last, self.fences));
         Ok(Grant {
-            fences: fences.ok_or(DenyReason::Fence)?,
+            fences,
             valid_until,
             known: Known {
                 seen: VoterSet::OWNER,
@@ -99,7 +94,7 @@ mod tests {
     use super::*;
     use crate::lease::{Key, Token};
     use crate::node::message::{
-        CurrentHolder, FenceCounterId, NodeError, NodeErrorKind, NodeStatus,
+        CurrentHolder, FenceCounterId, NodeError, NodeErrorKind, NodeStatus, ViewId,
     };
     use crate::operation::acquire::{AcquireParams, Attempt, created_no_entry};
     use crate::operation::machine::{Event, Machine, Step};
@@ -118,7 +113,8 @@ mod tests {
             incarnation: "run".into(),
         });
         let silence = NodeError::new(NodeErrorKind::Timeout, "no answer");
-        let counts = [0, 1, 2, 3, COUNTER_LIMIT - 1, COUNTER_LIMIT, u64::MAX];
+        let size = Counting::SAMPLE.range.size;
+        let counts = [0, 1, 2, 3, size - 1, size, u64::MAX];
         let mut answers: Vec<_> = counts.map(|counter| Ok(Reply::Granted { counter })).into();
         answers.extend([
             Ok(Reply::Busy(holder.clone())),
@@ -152,6 +148,7 @@ mod tests {
                 for now in [T0, end - tick, end, end + tick] {
                     for confirmed_at in [T0, T0 - view_lease + tick, T0 - view_lease] {
                         let mut machine = Attempt::new(AcquireParams {
+                            counting: Counting::SAMPLE,
                             view,
                             view_lease,
                             key: Key::new("k").unwrap(),
@@ -172,7 +169,7 @@ mod tests {
                         };
                         let effects = machine.on(now, confirmed_at, event);
                         let attempt = OwnerAttempt {
-                            view,
+                            counting: Counting::SAMPLE,
                             view_lease,
                             ttl,
                             fences,

@@ -210,6 +210,7 @@ impl Machine for PermitAttempt {
 
 #[cfg(test)]
 mod tests {
+    use crate::lease::Counting;
     use std::time::Duration;
 
     use super::*;
@@ -225,6 +226,7 @@ mod tests {
         let (limit, first) = (4, 2);
         let ttl = Duration::from_secs(10);
         let params = AcquireParams {
+            counting: Counting::SAMPLE,
             view: ViewId {
                 epoch: 3,
                 digest: 33,
@@ -276,7 +278,7 @@ mod tests {
         let outcome = hears(&mut started(1, 2), 0, permits(&[0, 3])).outcome;
         let granted = outcome.unwrap().unwrap();
         assert_eq!(*granted.numbers, [0, 3]);
-        assert_eq!(granted.grant.fences.current().counter(), 9);
+        assert_eq!(granted.grant.fences.current(), Counting::SAMPLE.fence(9));
     }
 
     #[test]

@@ -113,7 +113,7 @@ mod tests {
     use ringlock_ring::NodeIndex;
 
     use super::*;
-    use crate::lease::{Fence, Key, Token, Ttl};
+    use crate::lease::{Counting, Key, Token, Ttl};
     use crate::node::message::{FenceCounterId, NodeError, NodeErrorKind, ViewId};
     use crate::operation::acquire::AcquireParams;
     use crate::operation::extend::ExtendParams;
@@ -134,6 +134,7 @@ mod tests {
         let (key, token) = (Key::new("k").unwrap(), Token::new(1, None));
         let ttl = Ttl::new(TTL, TTL).unwrap();
         let attempt = Attempt::new(AcquireParams {
+            counting: Counting::SAMPLE,
             view,
             view_lease,
             key: key.clone(),
@@ -149,7 +150,8 @@ mod tests {
             view_lease,
             key,
             token,
-            fence: Fence::new(1, 1).unwrap(),
+            counting: Counting::SAMPLE,
+            fence: Counting::SAMPLE.fence(1),
             ttl,
             placement,
             established: 1,

@@ -9,7 +9,8 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use ringlock_ring::NodeIndex;
 
-use ringlock_proto::lease::{Fence, Key, Token, Ttl};
+use ringlock_proto::lease::{Counting, Key, Token, Ttl};
+use ringlock_proto::membership::numbering::Numbering;
 use ringlock_proto::node::message::{
     Answer, CurrentHolder, FenceCounterId, IfMissing, InUse, NodeError, NodeErrorKind, Reply,
     Request, ViewId,
@@ -31,6 +32,10 @@ const VIEW: ViewId = ViewId {
 const T0: Instant = Instant::from_nanos(100_000_000_000);
 const TTL: Duration = Duration::from_secs(10);
 const VIEW_LEASE: Duration = Duration::from_secs(5);
+
+fn counting() -> Counting {
+    Numbering::of_epoch(VIEW.epoch).counting(FenceCounterId::SINGLE)
+}
 
 /// One group, or two that may overlap.
 fn placement(random: &mut StdRng) -> Placement {
@@ -120,6 +125,7 @@ fn each_run(run: impl Fn(&mut StdRng, Placement)) {
 
 fn params(placement: Placement) -> AcquireParams {
     AcquireParams {
+        counting: counting(),
         view: VIEW,
         view_lease: VIEW_LEASE,
         key: Key::new("k").unwrap(),
@@ -164,7 +170,8 @@ fn an_extend_ends() {
             view_lease: VIEW_LEASE,
             key: Key::new("k").unwrap(),
             token: Token::new(7, None),
-            fence: Fence::new(VIEW.epoch, 3).unwrap(),
+            counting: counting(),
+            fence: counting().block(3, 1).unwrap().last(),
             ttl: Ttl::new(TTL, TTL).unwrap(),
             established: random.random_range(0..=placement.groups().count()),
             placement,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use ringlock_proto::backoff::Backoff;
-use ringlock_proto::lease::{Fence, Loss, Token, Ttl};
+use ringlock_proto::lease::{Loss, Token, Ttl};
 use ringlock_proto::lease_record::state::{KeepAlive, LeaseState, Terms, TimerAction};
 use ringlock_proto::operation::acquire::{Attempt, Denied, DenyReason, Grant};
 use ringlock_proto::operation::extend::{Extend, ExtendOutcome};
@@ -179,13 +179,17 @@ impl Client {
         extension: &ExtendOutcome,
     ) {
         let lease = &self.leases[&id];
-        let granted = lease.lease_state.fence().map(Fence::epoch);
+        let granted = lease.lease_state.fence();
         match extension {
             ExtendOutcome::Lost { .. } => core.tally.lost += 1,
             _ if !lease.lease_state.is_held() => {}
             ExtendOutcome::Extended(_) => {
                 core.tally.extended += 1;
-                core.tally.carried += u64::from(granted != Some(view_nodes.view.id().epoch));
+                core.tally.carried += u64::from(
+                    granted
+                        .and_then(|it| view_nodes.view.fences().count_of(it))
+                        .is_none(),
+                );
                 let until = lease.lease_state.valid_until();
                 let is_exclusive = core.is_exclusive(id, &core.keys[lease.plan.key]);
                 let clock = &core.hosts[self.host].clock;

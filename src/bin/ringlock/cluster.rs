@@ -40,7 +40,7 @@ pub(crate) const IN_MEMORY: &str =
     "a memory:// node lives in the process that created it: no other process can inspect it";
 
 /// The warning of `status` and `doctor` for a cluster that does not wait after a data loss.
-pub(crate) const DATA_LOSS_WARNING: &str = "on_data_loss = \"continue\": after a restart, flush, eviction or promotion of a replica, a key can have two holders and fencing tokens can repeat";
+pub(crate) const DATA_LOSS_WARNING: &str = "on_data_loss = \"continue\": after a restart, flush, eviction or promotion of a replica, a key can have two holders";
 
 /// The maximum number of successive views that a snapshot follows. One step may not be enough,
 /// because all queried members may have been removed since.

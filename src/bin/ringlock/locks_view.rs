@@ -2,7 +2,6 @@
 
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Entry, Found, MAX_READERS};
-use ringlock::proto::lease::COUNTER_BITS;
 use ringlock::proto::membership::view::View;
 use ringlock::proto::node::message::FenceCounterId;
 use ringlock::proto::quorum::{Placement, Voter, VoterSet};
@@ -167,7 +166,9 @@ impl ClusterSnapshot<'_> {
                 .filter_map(|voter| knows(place.index(voter)?))
                 .max()?;
             let is_enough = place.placement.is_blocked_by(known);
-            is_enough.then_some(u64::from(id.epoch) << COUNTER_BITS | counter)
+            let counting = view.counting(place.placement.slot());
+            let count = u64::saturating_sub(counter, counting.base).min(counting.range.size - 1);
+            is_enough.then_some(counting.range.floor + count)
         };
         keys.iter().enumerate().map(fence).collect()
     }

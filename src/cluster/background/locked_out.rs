@@ -25,9 +25,16 @@ pub(crate) async fn roll_back(view_nodes: &ViewNodes) -> Result<Option<View>, Er
     let Action::Propose(stable) = abort.next(clock::now(), random::fresh_nonce)? else {
         return Ok(None);
     };
-    match proposer::decide(&view_nodes.view, view_nodes.handles(), &stable).await? {
+    match proposer::decide(
+        &view_nodes.view,
+        view_nodes.created_at,
+        view_nodes.handles(),
+        &stable,
+    )
+    .await?
+    {
         Vote::Decided(view) => {
-            if view.id() == stable.id() {
+            if view.sides().eq(stable.sides()) {
                 events::locked_out(view.id(), cause);
             }
             Ok(Some(*view))

@@ -3,7 +3,7 @@
 //!
 //! The task follows the cluster to newer views, sends the view to lagging nodes, readmits nodes
 //! that lost their data, fails dead nodes over, adds the settings that the program has asked for, and
-//! starts a new epoch before the fence counters run out.
+//! renews the view's range of fences before it runs out.
 //!
 //! There is no leader: every router does this work, and a Paxos vote among the nodes resolves
 //! conflicting proposals. Labels such as M2 refer to the rules in `docs/PROTOCOL.md`.
@@ -24,7 +24,7 @@
 //! | state | action | rules |
 //! |---|---|---|
 //! | a node has a newer view | switch to that view | G10, B6 |
-//! | the cluster was recreated, but not at a higher epoch | propose a higher epoch | V5 |
+//! | the cluster was recreated, but not above this view | propose a higher epoch and range | V5 |
 //! | a joining node denies this router's user | roll back the change | P5 |
 //! | half or more lost their data, and all members respond | bootstrap, if allowed; if that fails, as below | B8, T6, T11 |
 //! | any other | execute the next step of the [`Transition`] | M1, M2, V3, B16, K1 |
@@ -89,7 +89,6 @@ use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::proto::membership::transition::{Action, Transition};
 use crate::proto::membership::view::View;
-use crate::proto::node::message::ViewId;
 use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
@@ -255,7 +254,7 @@ impl Reconciler {
         // G6: grants need a recently confirmed view, and replies to lock requests confirm it too.
         // Require every member, or a data loss on a node without traffic would go unnoticed.
         let due = view_nodes.confirmations.all_seen_at() + interval;
-        let is_healthy = self.refresh.exhausted_epoch() != view_nodes.view.id().epoch
+        let is_healthy = !view_nodes.needs_renewal()
             && clock::now() < due
             && !failover::is_active(&view_nodes.view)
             && view_nodes.returning.lock().is_empty()
@@ -317,9 +316,7 @@ impl Reconciler {
     ) -> Result<NextStep, Error> {
         let transition = &mut round.transition;
         transition.on_view_decided(Arc::clone(&view_nodes.view));
-        // B16: a counter that reaches 2^44 no longer fits in a fencing token, and acquires
-        // would fail. A new epoch resets the counters.
-        transition.renew(self.refresh.exhausted_epoch());
+        transition.renew(self.refresh.epoch_to_renew());
         let deadline = clock::now() + READMISSION_TIMEOUT;
         loop {
             let mut next_step = self.poll(view_nodes, round).await?;
@@ -360,7 +357,7 @@ impl Reconciler {
                 return self.follow(Arc::unwrap_or_clone(later));
             }
             Decision::Raise(other) => {
-                return self.raise(Arc::unwrap_or_clone(other), view.id()).await;
+                return self.raise(Arc::unwrap_or_clone(other), view).await;
             }
             Decision::Refuse(
                 it @ (decision::Refusal::Topology(_) | decision::Refusal::Unread(_)),
@@ -538,10 +535,11 @@ impl Reconciler {
                 let jitter = proposal_jitter(&view_nodes.view, &view);
                 // M13: a router that finds the wait over is not in step with the others. It proposes
                 // within this check, so that its first call finds the node serving.
-                if !self.has_waited
+                let is_overdue = !self.has_waited
                     && jitter > MAX_URGENT_PROPOSAL_DELAY
-                    && view.nonces() != view_nodes.view.nonces()
-                {
+                    && view.nonces() != view_nodes.view.nonces();
+                // B16: so does a renewal, because a call may have met the end of the range.
+                if is_overdue || view_nodes.needs_renewal() {
                     clock::sleep_until(now + MAX_URGENT_PROPOSAL_DELAY.mul_f64(rand::random()))
                         .await;
                     return self.propose(view_nodes, *view).await;
@@ -556,14 +554,11 @@ impl Reconciler {
         Ok(next_step)
     }
 
-    /// Proposes an epoch above `known` for the view `other`, so that fencing tokens keep increasing
-    /// (V5).
-    ///
-    /// A process that did not know the earlier cluster has bootstrapped `other`, at an epoch no
-    /// higher than `known`.
-    async fn raise(&mut self, other: View, known: ViewId) -> Result<NextStep, Error> {
+    /// Proposes to raise the view `other` above `known`, so that fencing tokens keep increasing (V5).
+    /// A process that did not know the earlier cluster has bootstrapped `other`.
+    async fn raise(&mut self, other: View, known: &View) -> Result<NextStep, Error> {
         debug_assert!(
-            other.id().epoch <= known.epoch,
+            !other.numbering().is_above(known.numbering()),
             "V5: a higher view is followed"
         );
         let jitter = proposal_jitter(&other, &other);
@@ -580,20 +575,20 @@ impl Reconciler {
             return Err(Error::StaleView {
                 node: Arc::clone(&members[0].name),
                 serving: other.id(),
-                known,
+                known: known.id(),
             });
         }
-        let raised = other.repeated_in(known.epoch + BOOTSTRAP_EPOCH_GAP)?;
+        let raised = other.raised(known.id().epoch + BOOTSTRAP_EPOCH_GAP, known.fences().end())?;
         // V1: the nodes vote under the view that they serve. The router never locks under `other`.
         let other = ViewNodes::new(Arc::new(other), members, Arc::clone(&self.refresh));
         self.propose(&other, raised).await
     }
 
     /// Runs a vote on a view with the same members. It excludes, readmits or fails over nodes, has
-    /// additions, or only raises the epoch.
+    /// additions, or only moves to higher fences.
     async fn propose(&self, view_nodes: &ViewNodes, view: View) -> Result<NextStep, Error> {
         let before = &view_nodes.view;
-        match proposer::decide(before, view_nodes.handles(), &view).await? {
+        match proposer::decide(before, view_nodes.created_at, view_nodes.handles(), &view).await? {
             Vote::Decided(view) => {
                 // V2: the decided view may be another proposer's. Sending this router's proposal
                 // instead would create two views with the same epoch (S3).

@@ -16,8 +16,8 @@ use crate::proto::time::Instant;
 pub(crate) struct RefreshSignal {
     wanted: Notify,
     begun: AtomicU64,
-    /// The highest epoch whose fence counters are known to be nearly exhausted.
-    exhausted: AtomicU32,
+    /// The highest epoch whose fence counters need a new range.
+    epoch_to_renew: AtomicU32,
     outcome: watch::Sender<RefreshOutcome>,
     /// Has a receiver while the steps that were due at the connect are being taken (M13).
     first_steps: watch::Sender<()>,
@@ -53,7 +53,7 @@ impl Default for RefreshSignal {
         Self {
             wanted: Notify::new(),
             begun: AtomicU64::new(0),
-            exhausted: AtomicU32::new(0),
+            epoch_to_renew: AtomicU32::new(0),
             outcome: watch::Sender::default(),
             first_steps: watch::Sender::default(),
             exit_steps: watch::Sender::default(),
@@ -68,17 +68,16 @@ impl RefreshSignal {
         self.wanted.notify_one();
     }
 
-    /// Records that the fence counters of `epoch` are nearly exhausted, and wakes the reconciler to
-    /// start the next epoch (B16).
-    pub(crate) fn mark_fences_exhausted(&self, epoch: u32) {
-        if self.exhausted.fetch_max(epoch, Ordering::Relaxed) < epoch {
+    /// Records that the fence counters of `epoch` need a new range, and wakes the reconciler (B16).
+    pub(crate) fn request_renewal(&self, epoch: u32) {
+        if self.epoch_to_renew.fetch_max(epoch, Ordering::Relaxed) < epoch {
             self.wake();
         }
     }
 
-    /// Returns the highest epoch whose fence counters are nearly exhausted, or 0 if none.
-    pub(crate) fn exhausted_epoch(&self) -> u32 {
-        self.exhausted.load(Ordering::Relaxed)
+    /// Returns the highest epoch whose fence counters need a new range, or 0 if none.
+    pub(crate) fn epoch_to_renew(&self) -> u32 {
+        self.epoch_to_renew.load(Ordering::Relaxed)
     }
 
     /// Requests a refresh that starts after this call, and waits for it up to

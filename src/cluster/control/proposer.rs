@@ -12,10 +12,12 @@ use crate::cluster::control::fan_out;
 use crate::cluster::nodes::NodeHandle;
 use crate::error::Error;
 use crate::proto::backoff::Backoff;
+use crate::proto::membership::numbering::MIN_VIEW_AGE;
 use crate::proto::membership::paxos::{BallotOutcome, Proposal, Proposer};
 use crate::proto::membership::view::View;
 use crate::proto::node::message::Ballot;
 use crate::proto::operation::machine::Refusal;
+use crate::proto::time::Instant;
 use crate::runtime::random;
 
 /// The maximum number of ballots per vote. A proposer that is preempted this often leaves the
@@ -43,12 +45,22 @@ pub(crate) enum Vote {
 
 /// Proposes `proposal` as the successor of `view`, retrying with higher ballots if preempted.
 ///
+/// This process has known `view` since the time `known_at`, which sets the size of the new range of
+/// fences (O14).
+///
 /// Cancel safe: any process can finish an interrupted vote.
 pub(crate) async fn decide(
     view: &View,
+    known_at: Instant,
     handles: &[NodeHandle],
     proposal: &View,
 ) -> Result<Vote, Error> {
+    let proposal = loop {
+        match proposal.paid(view, clock::now().saturating_since(known_at))? {
+            Some(paid) => break paid,
+            None => clock::sleep_until(known_at + MIN_VIEW_AGE).await,
+        }
+    };
     let proposal = Proposal {
         view: proposal.id(),
         document: Arc::clone(proposal.document()),

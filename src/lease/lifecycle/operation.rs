@@ -22,7 +22,7 @@ use crate::node::{ReplyTo, Sink};
 use crate::proto::confirmation::Probe;
 use crate::proto::driver::{Action, Driver, EventContext};
 use crate::proto::lease::Token;
-use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
+use crate::proto::node::message::{Answer, FenceCounterId, NodeError, NodeErrorKind, Request};
 use crate::proto::operation::acquire::Attempt;
 use crate::proto::operation::extend::ExtendOutcome;
 use crate::proto::operation::machine::{Event, Machine, Step};
@@ -39,6 +39,8 @@ pub(crate) struct Operation {
     lease: Arc<Lease>,
     /// The view under which the operation runs.
     at: Arc<ViewNodes>,
+    /// The key's fence counter in that view.
+    counter: FenceCounterId,
     t0: Instant,
     limit: Option<Instant>,
     core: Mutex<Core>,
@@ -86,6 +88,7 @@ impl Operation {
         let operation = Arc::new(Self {
             lease: Arc::clone(lease),
             at,
+            counter: machine.placement().slot(),
             t0,
             limit,
             core: Mutex::new(Core {
@@ -211,6 +214,7 @@ impl Sink for Operation {
         // G3: a shared probe may be older than this operation, and has recorded its own time.
         if step != Step::Probe {
             self.at.on_reply(from, &answer, self.t0, took);
+            self.at.watch_counter(self.counter, &answer);
         }
         self.feed(now, Event::Answered { from, step, answer });
     }

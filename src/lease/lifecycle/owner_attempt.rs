@@ -15,7 +15,7 @@ use crate::lease::state::{AttemptProgress, Holding, Lease, Phase};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
 use crate::proto::lease_record::state::LeaseState;
-use crate::proto::node::message::{Answer, Request};
+use crate::proto::node::message::{Answer, FenceCounterId, Request};
 use crate::proto::operation::acquire::{Denied, Grant, created_no_entry};
 use crate::proto::operation::owner_attempt::OwnerAttempt;
 use crate::proto::operation::running::Outcome;
@@ -154,10 +154,11 @@ fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
         )
     });
     at.on_reply(owner, &answer, t0, Some(now.saturating_since(t0)));
+    at.watch_counter(FenceCounterId::SINGLE, &answer);
     let confirmed_at = at.confirmations.for_operation(&at.view, t0);
     let is_untouched = created_no_entry(&answer);
     let attempt = OwnerAttempt {
-        view: at.view.id(),
+        counting: at.view.counting(FenceCounterId::SINGLE),
         view_lease: at.view.view_lease(),
         ttl,
         fences,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::lease::fairness::Streak;
 use crate::lease::local_queue::QueueId;
 use crate::lease::reuse::retained::reuse_history::{MIN_HOLDERS_PER_RECALL, ReuseHistory};
-use crate::proto::lease::{COUNTER_LIMIT, Fence, RecallId, Ttl};
+use crate::proto::lease::{Fence, RecallId, Ttl};
 use crate::proto::membership::view::View;
 use crate::proto::time::{Instant, drift, valid_until};
 use crate::runtime::random;
@@ -22,13 +22,8 @@ const MAX_RETAINED: usize = 65_536;
 /// The minimum retention time that is worthwhile.
 const MIN_RETENTION: Duration = Duration::from_millis(1);
 
-/// The number of fencing tokens that a retained lease reserves, one per caller. At a million such
-/// leases per second, a counter lasts over half a day, and the epoch is renewed earlier (B16).
+/// The number of fencing tokens that a retained lease reserves, one per caller.
 pub(crate) const FENCE_BLOCK_SIZE: u16 = 256;
-
-/// The counter value above which no more blocks are reserved, so that blocks use at most half of an
-/// epoch's fencing tokens.
-const MAX_BLOCK_COUNTER: u64 = COUNTER_LIMIT / 2;
 
 /// The state that all retained leases of one router share.
 #[derive(Debug)]
@@ -38,7 +33,7 @@ pub(crate) struct Retention {
     history: ReuseHistory,
     /// The number of leases that are idle or may become idle.
     open: AtomicUsize,
-    /// The last epoch in which a fence counter exceeded [`MAX_BLOCK_COUNTER`].
+    /// The last epoch in which a fence counter had no room for more blocks.
     exhausted_epoch: AtomicU32,
 }
 
@@ -152,11 +147,11 @@ impl Retained {
     }
 
     /// Counts a new holder; returns whether it is the first.
-    pub(crate) fn count_holder(&self, fence: Fence) -> bool {
+    pub(crate) fn count_holder(&self, fence: Fence, view: &View) -> bool {
         let is_first = self.holders.fetch_add(1, Ordering::Relaxed) == 0;
-        if is_first && fence.counter() > MAX_BLOCK_COUNTER {
+        if is_first && !view.fences().has_room_for_blocks(fence) {
             let exhausted_epoch = &self.retention.exhausted_epoch;
-            exhausted_epoch.store(fence.epoch(), Ordering::Relaxed);
+            exhausted_epoch.store(view.id().epoch, Ordering::Relaxed);
         }
         is_first
     }

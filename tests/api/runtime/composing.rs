@@ -20,7 +20,7 @@ async fn outcomes_are_a_stream() {
 async fn scoped_work_can_be_spawned_in_every_form() {
     async fn count(lease: &Guard) -> u64 {
         tokio::task::yield_now().await;
-        lease.fence().counter()
+        lease.fence().get()
     }
     let router = Router::in_memory(3).await.unwrap();
     let own = router.clone();
@@ -28,7 +28,7 @@ async fn scoped_work_can_be_spawned_in_every_form() {
     let own = router.clone();
     let plain = async move {
         let work = own.with(KEY, |lease: &Guard| {
-            let counted = lease.fence().counter();
+            let counted = lease.fence().get();
             async move { counted }
         });
         work.await

@@ -53,8 +53,11 @@ fn exec_ends_as_its_command_does() {
         "echo $RINGLOCK_FENCE",
     ]);
     let fence: u64 = next.stdout.trim().parse().unwrap();
-    assert!(fence > json["fence"].as_u64().unwrap(), "{fence} {json}");
-    assert_eq!(json["fence_text"], json["fence"].to_string());
+    let earlier: u64 = json["fence_text"].as_str().unwrap().parse().unwrap();
+    assert!(
+        fence > earlier && json.get("fence").is_none(),
+        "{fence} {json}"
+    );
 }
 
 #[test]

@@ -196,7 +196,7 @@ fn a_command_that_ignores_its_signal_is_gone_before_the_next_grant() {
     testbed.configure(&testbed.urls(), 1, "shared_leases = true");
     testbed.init();
     for (options, signals) in [
-        (&["k", "--max-hold", "500ms"][..], &[][..]),
+        (&["k", "--max-hold", "1s", "--signal", "CONT"][..], &[][..]),
         (&["k"], &[Signal::STOP]),
         (&["k", "--shared"], &[Signal::STOP]),
         // The lease ends in the 10 s that TERM allows.
@@ -221,7 +221,17 @@ fn a_longer_grace_applies_after_a_loss_and_keeps_the_key_as_long() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     let began = clock();
-    let (job, file) = stubborn(&testbed, &["k", "--max-hold", "100ms", "--grace", "5s"]);
+    // TERM could arrive before the job ignores it.
+    let options = [
+        "k",
+        "--max-hold",
+        "100ms",
+        "--grace",
+        "5s",
+        "--signal",
+        "CONT",
+    ];
+    let (job, file) = stubborn(&testbed, &options);
     let granted = next_holder(&testbed);
     assert_eq!(job.end(false).code, 7);
     let last = read(&file).1;

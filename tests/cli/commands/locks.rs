@@ -9,6 +9,11 @@ use crate::support::testbed::{Job, OTHER, TOKEN, TTL, Testbed, names, until};
 use ringlock_test_support::ms;
 use ringlock_test_support::proxy::Proxy;
 
+fn fence_at_most(lock: &Value) -> Option<u64> {
+    assert!(lock.get("fence_at_most").is_none(), "{lock}");
+    lock["fence_at_most_text"].as_str()?.parse().ok()
+}
+
 #[test]
 fn locks_are_reported_with_holder_and_fence() {
     let testbed = Testbed::new(1, 1);
@@ -41,18 +46,14 @@ fn locks_are_reported_with_holder_and_fence() {
     );
     // The TTL and the lock delay.
     assert!(k["remaining_ms"].as_u64().unwrap() <= 1_300, "{k}");
-    assert_eq!(
-        k["fence_at_most"].as_u64(),
-        Some(fence),
-        "nothing else was granted"
-    );
+    assert_eq!(fence_at_most(k), Some(fence), "nothing else was granted");
     let stranger = &locks[2];
     assert_eq!(
         (&stranger["is_foreign"], &stranger["holder"]),
         (&true.into(), &Value::Null)
     );
     assert_eq!(
-        stranger["fence_at_most"],
+        stranger["fence_at_most_text"],
         Value::Null,
         "other programs count no fences"
     );
@@ -151,8 +152,7 @@ fn the_highest_fence_of_a_key_is_its_own_nodes() {
     }
     let job = Job::start(&testbed, &["k"], "echo $RINGLOCK_FENCE; cat");
     let (_, json) = testbed.both(&["locks"], 0);
-    let reported = json["locks"][0]["fence_at_most"].to_string();
-    assert_eq!(json["locks"][0]["fence_at_most_text"], reported);
+    let reported = fence_at_most(&json["locks"][0]).unwrap().to_string();
     assert_eq!(reported, job.first, "the other node has counted further");
     assert_eq!(job.end(true).code, 0);
 }
@@ -218,10 +218,7 @@ fn locks_of_a_quorum_are_counted_by_token() {
     let (human, json) = testbed.both(&["locks"], 0);
     let locks = json["locks"].as_array().unwrap();
     assert_eq!(locks.len(), 3, "{json}");
-    assert!(
-        locks[0]["fence_at_most"].as_u64().unwrap() >= fence,
-        "{json}"
-    );
+    assert!(fence_at_most(&locks[0]).unwrap() >= fence, "{json}");
     assert_eq!(locks[0]["on_replicas"], 3);
     let votes = |lock: &Value| (lock["on_replicas"].as_u64(), lock["is_quorum"].as_bool());
     let of = |holder: &str| locks.iter().find(|lock| lock["holder"] == holder).unwrap();
@@ -237,12 +234,16 @@ fn locks_of_a_quorum_are_counted_by_token() {
     assert_eq!(json["unasked"][0]["node"], "a");
     assert!(human.contains("node a was skipped"), "{human}");
     assert!(
-        json["locks"][0]["fence_at_most"].is_u64(),
+        json["locks"][0]["fence_at_most_text"].is_string(),
         "two of three know: {json}"
     );
     testbed.servers[1].kill();
     let (_, json) = testbed.both(&["locks", "--key", "split"], 4);
-    assert_eq!(json["locks"][0]["fence_at_most"], Value::Null, "{json}");
+    assert_eq!(
+        json["locks"][0]["fence_at_most_text"],
+        Value::Null,
+        "{json}"
+    );
     testbed.servers[2].kill();
     let run = testbed.run(&["locks"]);
     assert_eq!(run.code, 3, "{run:?}");

@@ -256,7 +256,7 @@ fn votes_are_counted_by_group(testbed: &Testbed) {
             votes[0]["on"].as_u64().unwrap(),
             names(&lock["on"]).len() as u64
         );
-        assert!(lock["fence_at_most"].is_u64(), "{lock}");
+        assert!(lock["fence_at_most_text"].is_string(), "{lock}");
         let quorums: Vec<bool> = votes
             .iter()
             .map(|votes| votes["is_quorum"] == true)

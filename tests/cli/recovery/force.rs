@@ -240,15 +240,11 @@ fn a_router_that_cannot_follow_a_force_says_that_it_needs_a_restart() {
 #[test]
 fn a_force_exceeds_an_epoch_that_the_remaining_node_has_only_voted_for() {
     let mut testbed = Testbed::short(2, 2, 1);
-    let accepted = 400_000;
+    let accepted = testbed.epoch() + 400_000;
     redis::Cmd::hset("ringlock!m", "next", format!("{accepted}:{:032x}", 0))
         .exec(&mut testbed.servers[0].client())
         .unwrap();
     testbed.servers[1].kill();
     succeed(&testbed, &format!("{FORCE} --abandon b"));
-    let run = testbed.shell("ringlock exec k -- printenv RINGLOCK_FENCE");
-    assert!(
-        run.stdout.trim().parse::<u64>().unwrap() >> 44 > accepted,
-        "{run:?}"
-    );
+    assert!(testbed.epoch() > accepted);
 }

@@ -1,18 +1,15 @@
 //! Fences after a total data loss: what `status` and `doctor` say, and `raise-fences`.
 
-use std::time::UNIX_EPOCH;
+use std::time::{Instant, UNIX_EPOCH};
 
 use ringlock::Fence;
-use ringlock::proto::membership::raise::MAX_RAISED_EPOCH;
-use ringlock::proto::membership::view::View;
-use ringlock_test_support::RedisServer;
+use ringlock::proto::membership::raise::MAX_RAISED_FENCE;
+use ringlock::proto::membership::token_clock;
 use ringlock_test_support::shim::{self, Shim};
+use ringlock_test_support::{RedisServer, hours_above};
 
 use crate::support::testbed::Testbed;
 use crate::support::testbed::{JOINT, SHORT};
-
-/// The start of 2020, in hours since 1970.
-const EPOCH_ORIGIN: u64 = 438_288;
 
 #[track_caller]
 fn fence(testbed: &Testbed) -> Fence {
@@ -21,8 +18,10 @@ fn fence(testbed: &Testbed) -> Fence {
     run.stdout.trim().parse().unwrap()
 }
 
-fn in_epoch(epoch: u32) -> String {
-    Fence::new(epoch, 1).unwrap().to_string()
+/// Returns the fence that the token clock shows in this many `hours`.
+fn in_hours(hours: u64) -> String {
+    let now = token_clock::reading(UNIX_EPOCH.elapsed().unwrap());
+    hours_above(now.try_into().unwrap(), hours).to_string()
 }
 
 fn epoch(testbed: &Testbed) -> u32 {
@@ -31,10 +30,10 @@ fn epoch(testbed: &Testbed) -> u32 {
 }
 
 #[test]
-fn fences_that_went_down_in_a_total_data_loss_are_raised() {
+fn fences_that_were_raised_above_the_clock_need_another_raise_after_a_total_loss() {
     let mut testbed = Testbed::short(3, 3, 1);
     testbed.remove_init_now();
-    let run = testbed.run(&["raise-fences", &in_epoch(epoch(&testbed) + 48)]);
+    let run = testbed.run(&["raise-fences", &in_hours(48)]);
     assert_eq!(run.code, 0, "{run:?}");
     let stored = fence(&testbed);
 
@@ -43,8 +42,8 @@ fn fences_that_went_down_in_a_total_data_loss_are_raised() {
     let until = status["epoch_ahead_until"].as_str().unwrap();
     let time = humantime::parse_rfc3339(until).unwrap();
     let seconds = time.duration_since(UNIX_EPOCH).unwrap().as_secs();
-    let hour_after = EPOCH_ORIGIN + u64::from(stored.epoch()) + 1;
-    assert_eq!(seconds, hour_after * 3600);
+    let reached = token_clock::time_of(stored.get()).as_secs();
+    assert!((reached + 1..=reached + 2).contains(&seconds), "{until}");
     let (doctor, checks) = testbed.both(&["doctor"], 0);
     assert_eq!(checks["verdict"], "ok", "{doctor}");
     assert!(
@@ -77,33 +76,13 @@ fn fences_that_went_down_in_a_total_data_loss_are_raised() {
     not(target_os = "linux"),
     ignore = "the library that steps a server's clock is made for Linux"
 )]
-fn the_epoch_is_ahead_until_the_slowest_clock_has_passed_it() {
+fn fences_are_ahead_until_the_slowest_clock_has_passed_them() {
     let directory = tempfile::tempdir().unwrap();
     let library = shim::compile(directory.path()).unwrap();
     let mut shim = Shim::new(library, directory.path().join("settings"));
     let testbed = Testbed::from_servers(vec![RedisServer::start_in(shim.environment())], 1);
-    // The view is rewritten to that of a cluster that was created three hours ago.
-    let topology = ringlock::Config::load(testbed.file()).unwrap().layout();
-    let now = UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600;
-    let old_epoch = u32::try_from(now - EPOCH_ORIGIN - 3).unwrap();
     testbed.init();
-    let mut client = testbed.servers[0].client();
-    let mut read = redis::cmd("HGET");
-    let nonce: String = read
-        .arg("ringlock!m")
-        .arg("nonce")
-        .query(&mut client)
-        .unwrap();
-    let nonces = [("a".to_owned(), nonce.into())].into();
-    let view = View::stable(old_epoch, topology, &nonces).unwrap();
-    redis::pipe()
-        .set("ringlock!id", view.id().to_string())
-        .hset("ringlock!m", "doc", &**view.document())
-        .exec(&mut client)
-        .unwrap();
-
     let (text, status) = testbed.both(&["status"], 0);
-    assert_eq!(status["epoch"], old_epoch);
     assert!(status["epoch_ahead_until"].is_null(), "{status}");
     assert!(!text.contains("total data loss"), "{text}");
     let (doctor, _) = testbed.both(&["doctor"], 0);
@@ -117,12 +96,34 @@ fn the_epoch_is_ahead_until_the_slowest_clock_has_passed_it() {
     assert!(status["epoch_ahead_until"].is_string(), "{status}");
 }
 
+/// The tolerance of D13. The cluster has `continue` and is flushed at once, so little else separates them.
+#[test]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "the library that steps a server's clock is made for Linux"
+)]
+fn fences_rise_through_a_total_loss_unless_the_clock_goes_back_by_more_than_the_outage() {
+    let directory = tempfile::tempdir().unwrap();
+    let library = shim::compile(directory.path()).unwrap();
+    let mut shim = Shim::new(library, directory.path().join("settings"));
+    let testbed = Testbed::from_servers(vec![RedisServer::start_in(shim.environment())], 1);
+    testbed.configure(&testbed.urls(), 1, "on_data_loss = \"continue\"");
+    for (excess, rises) in [(0, true), (60_000, false)] {
+        let before = fence(&testbed);
+        testbed.servers[0].flush();
+        let lost_at = Instant::now();
+        let status = testbed.run(&["status"]);
+        assert_ne!(status.code, 0, "{status:?}");
+        shim.step(-(lost_at.elapsed().as_millis() as i64) - excess);
+        assert_eq!(fence(&testbed) > before, rises);
+    }
+}
+
 #[test]
 fn implausible_fences_are_refused_and_change_nothing() {
     let testbed = Testbed::short(1, 1, 1);
     let before = epoch(&testbed);
-    let start_of_epoch = u64::from(before + 10) << 44;
-    let far_ahead = in_epoch(before + 2 * 365 * 24);
+    let far_ahead = in_hours(2 * 365 * 24);
     for (fence, expected) in [
         ("-5", "without a sign"),
         ("0", "from 1 to"),
@@ -131,15 +132,13 @@ fn implausible_fences_are_refused_and_change_nothing() {
         ("9223372036854775808", "from 1 to"),
         ("1.0757621766160384e+18", "floating-point"),
         ("1075762176616038401.0", "floating-point"),
-        (&start_of_epoch.to_string(), "rounded"),
-        (&(start_of_epoch - 16).to_string(), "rounded"),
         (&far_ahead, "--allow-far-ahead"),
     ] {
         let run = testbed.run(&["raise-fences", fence]);
         assert_eq!(run.code, 2, "{fence}: {run:?}");
         assert!(run.stderr.contains(expected), "{fence}: {run:?}");
     }
-    let reserved = in_epoch(MAX_RAISED_EPOCH);
+    let reserved = (MAX_RAISED_FENCE + 1).to_string();
     let run = testbed.run(&["raise-fences", &reserved, "--allow-far-ahead"]);
     assert_eq!(run.code, 2, "{run:?}");
     assert!(run.stderr.contains("top eighth"), "{run:?}");
@@ -153,7 +152,7 @@ fn implausible_fences_are_refused_and_change_nothing() {
 #[test]
 fn a_raise_fails_while_a_node_is_unreachable() {
     let testbed = Testbed::short(3, 3, 1);
-    let stored = in_epoch(epoch(&testbed) + 48);
+    let stored = in_hours(48);
     testbed.servers[2].freeze();
     let run = testbed.run(&["raise-fences", &stored, "--patience", "1s"]);
     testbed.servers[2].thaw();
@@ -172,7 +171,7 @@ fn a_raise_is_refused_during_a_membership_change() {
     let plan = testbed.plan(&["reweight", "a", "2"]);
     assert_eq!(testbed.interrupt(&["apply", &plan], JOINT).code, 130);
     let joint = epoch(&testbed);
-    let run = testbed.run(&["raise-fences", &in_epoch(joint + 48)]);
+    let run = testbed.run(&["raise-fences", &in_hours(48)]);
     assert_eq!(run.code, 3, "{run:?}");
     assert!(run.stderr.contains("a change is in progress"), "{run:?}");
     assert_eq!(epoch(&testbed), joint);

@@ -1,5 +1,7 @@
 //! The steps of an operator that many tests share.
 
+use redis::Commands;
+use ringlock::proto::membership::view::View;
 use ringlock_test_support::RedisServer;
 
 use crate::support::testbed::{SHORT, Testbed};
@@ -26,12 +28,22 @@ pub(crate) fn bootstrap_b(testbed: &Testbed) {
     succeed(testbed, "ringlock --config b.toml readmit --wait");
 }
 
+/// Moves the cluster to an epoch that a bootstrap reaches only in a day, as many forces would.
 pub(crate) fn raise_epoch(testbed: &Testbed) {
-    let fence = "$(ringlock exec k -- printenv RINGLOCK_FENCE)";
-    succeed(
-        testbed,
-        &format!("ringlock raise-fences $(({fence} + (100 << 44)))"),
-    );
+    for mut client in testbed.servers.iter().map(RedisServer::client) {
+        let Some(id): Option<String> = client.get("ringlock!id").unwrap() else {
+            continue;
+        };
+        let document: String = client.hget("ringlock!m", "doc").unwrap();
+        let view = View::read(id.parse().unwrap(), &document).unwrap();
+        let view = view.raised(view.id().epoch + 86_400, 0).unwrap();
+        redis::pipe()
+            .set("ringlock!id", view.id().to_string())
+            .hset("ringlock!m", "epoch", view.id().epoch)
+            .hset("ringlock!m", "doc", &**view.document())
+            .exec(&mut client)
+            .unwrap();
+    }
 }
 
 /// Empties the servers `nodes`, keeping their snapshots, and starts a new cluster on them.

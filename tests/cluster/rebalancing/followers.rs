@@ -7,7 +7,7 @@ use ringlock::rebalancer::Phase;
 use ringlock::{Change, Config, Error, Guard, Init, NodeConfig, OnMismatch, Router, RouterBuilder};
 
 use crate::rebalancing::{apply, builder, connect, epoch, key_of, newcomer};
-use ringlock_test_support::{ARMS, Cluster, RedisServer, ms, name};
+use ringlock_test_support::{ARMS, Cluster, RedisServer, is_fence_of, ms, name};
 
 fn replacement(cluster: &Cluster, node: usize, by: usize) -> Change {
     Change::Replace {
@@ -150,7 +150,7 @@ async fn a_corrected_password_of_a_configured_node_is_read_from_the_file() {
     apply(&operator, [Change::Add(NodeConfig::new("b", url("new")))]).await;
     let key = key_of(&operator, "b");
     let guard = running.acquire(&key).wait(ms(5_000)).await.unwrap();
-    assert_eq!(guard.fence().epoch(), operator.view().id().epoch);
+    assert!(is_fence_of(&operator.view(), guard.fence()));
 }
 
 /// A router that relies on its view for long, and so does not check it by

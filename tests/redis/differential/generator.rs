@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use ringlock::proto::lease::{COUNTER_LIMIT, Key, Mode, Permit, Token, Ttl, with_note};
+use ringlock::proto::lease::{Key, MAX_RANGE_SIZE, Mode, Permit, Token, Ttl, with_note};
 use ringlock::proto::node::message::{
     AcquireAny, Ballot, FenceCounterId, IfMissing, Incarnation, NodeStatus, Nonce, Request, Swap,
     ViewId,
@@ -128,7 +128,7 @@ impl Generator {
         match self.rng.random_range(0..100) {
             0..70 => 0,
             70..99 => self.rng.random_range(1..500),
-            _ => COUNTER_LIMIT - self.rng.random_range(1..9),
+            _ => MAX_RANGE_SIZE - self.rng.random_range(1..9),
         }
     }
 

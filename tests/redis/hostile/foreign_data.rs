@@ -1,11 +1,10 @@
 //! Foreign data in the database: under ringlock's own names, and under those of
 //! locks.
 
-use std::process::Command;
-use std::time::Duration;
-
 use redis::Commands;
+use ringlock::proto::node::lossy::COUNTER_BASE;
 use ringlock::{Cause, Error, Init, NodeErrorKind, Router, RouterBuilder};
+use std::process::Command;
 
 use ringlock_test_support::{RedisServer, ms};
 
@@ -57,10 +56,11 @@ async fn at_ringlocks_own_names() {
         let router = builder(&server).connect().await.unwrap();
         let fence = router.acquire("k").await.unwrap().fence();
         router.acquire("k").await.unwrap().release().await.unwrap();
+        let range = router.view().fences();
         run(&server, &["DEL", name]);
         run(&server, command);
         // A count that has run out is mended by the next epoch, sooner or later.
-        let is_renewed = |granted: ringlock::Fence| granted.epoch() > fence.epoch();
+        let is_renewed = |granted: ringlock::Fence| granted.get() > range.end();
         for _ in 0..3 {
             match router.try_acquire("k").await {
                 // A view is served even if the other fields are gone; that
@@ -106,7 +106,7 @@ async fn damaged_state_is_reported_as_such() {
             "{error:?}"
         );
         drop(router);
-        // The remedy in the error's text: no epoch decreases through it.
+        // The remedy in the error's text: no fence decreases through it.
         run(&server, &["DEL", "ringlock!id", "ringlock!m", "ringlock!c"]);
         let router = builder(&server)
             .configure(|config| config.router.max_ttl = ms(200))
@@ -115,35 +115,35 @@ async fn damaged_state_is_reported_as_such() {
             .await
             .unwrap();
         let after = router.acquire("k").await.unwrap().fence();
-        assert!(after.epoch() >= before.epoch());
+        assert!(after > before);
     }
 }
 
-/// Counters beyond the range of fences are refused, not cut, until the cluster is in its
-/// next epoch.
+/// A counter outside the range of fences is not cut: the call moves on to the next range.
 #[tokio::test]
 async fn counters_without_room() {
-    for count in ["17592186044415", "9007199254740993", "9223372036854775806"] {
-        let server = RedisServer::start();
-        let router = builder(&server).connect().await.unwrap();
-        router.acquire("k").await.unwrap().release().await.unwrap();
-        let first = router.view().id().epoch;
-        run(&server, &["HSET", "ringlock!c", "1/0/0", count]);
-        let error = router.try_acquire("k").await.unwrap_err();
-        reported(&error);
-        let guard = router
-            .acquire("k")
-            .wait(Duration::from_secs(10))
-            .await
-            .unwrap();
-        assert_eq!(guard.fence().epoch(), first + 1, "{count}");
-    }
     let server = RedisServer::start();
     let router = builder(&server).connect().await.unwrap();
-    router.acquire("k").await.unwrap().release().await.unwrap();
-    run(&server, &["HSET", "ringlock!c", "1/0/0", "17592186044413"]);
-    let last = router.acquire("k").await.unwrap();
-    assert_eq!(last.fence().counter(), (1 << 44) - 2);
+    let lock_at = async |counter: u64| {
+        run(
+            &server,
+            &["HSET", "ringlock!c", "1/0/0", &counter.to_string()],
+        );
+        let guard = router.try_acquire("k").await.unwrap();
+        let fence = guard.fence().get();
+        guard.release().await.unwrap();
+        fence
+    };
+    let end = COUNTER_BASE + router.view().fences().size;
+    for counter in [end - 1, 9_007_199_254_740_993, 9_223_372_036_854_775_806] {
+        let range = router.view().fences();
+        assert_eq!(lock_at(counter).await, range.end() + 1, "{counter}");
+    }
+    let range = router.view().fences();
+    assert_eq!(
+        lock_at(COUNTER_BASE + range.size - 2).await,
+        range.end() - 1
+    );
 }
 
 /// Values of other programs under a lock's name.

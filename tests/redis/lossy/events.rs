@@ -1,7 +1,8 @@
 //! Every kind of lock on each server, after each kind of data loss.
 
-use std::time::Instant;
+use std::time::{Instant, UNIX_EPOCH};
 
+use ringlock::proto::membership::numbering::epoch_from_time;
 use ringlock::{Fence, Router};
 use ringlock_test_support::service::{
     AZURE_CACHE, ENTERPRISE, ENTERPRISE_SHARDED, Profile, UPSTASH,
@@ -76,8 +77,9 @@ async fn locking_resumes(profile: Option<Profile>) {
     let mut backend = Backend::start(profile);
     let running = backend.connect().await;
     for (event, is_new_first) in EVENTS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let epoch = running.view().id().epoch;
         let before = cause(event, &mut backend, &running).await;
-        let (epoch, began) = (before.epoch(), Instant::now());
+        let began = Instant::now();
         let first = if is_new_first {
             lock(&backend.connect().await).await
         } else {
@@ -87,18 +89,15 @@ async fn locking_resumes(profile: Option<Profile>) {
         let new = backend.connect().await;
         lock(&running).await;
         check_every_kind(&running, &new).await;
-        let used = lock(&new).await.epoch() - epoch;
+        lock(&new).await;
         let name = profile.map_or("allkeys-lru", |it| it.name);
         let tokens = if first > before { "rose" } else { "fell" };
-        println!(
-            "{name}, {event:?}, new process {is_new_first}: {pause:.0?}, {used} epochs, tokens {tokens}"
-        );
-        assert!(used <= MAX_EPOCHS && (used == 0 || event != Event::Nothing));
-        // The epoch is remembered by a running router, and by the node's hash.
-        let is_remembered =
-            !is_new_first || matches!(event, Event::Eviction(it) if !it.contains('m'));
+        println!("{name}, {event:?}, new process {is_new_first}: {pause:.0?}, tokens {tokens}");
+        let (after, clock) = (new.view().id().epoch, UNIX_EPOCH.elapsed().unwrap());
+        assert!(after <= epoch.max(epoch_from_time(clock)) + MAX_EPOCHS);
+        assert!(after == epoch || event != Event::Nothing);
         let is_replica = matches!(event, Event::StaleReplica | Event::OldReplica);
-        assert!(first > before || is_replica || !is_remembered);
+        assert!(first > before || is_replica);
     }
 }
 

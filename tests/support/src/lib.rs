@@ -13,6 +13,7 @@ pub mod cache;
 mod cluster;
 pub mod edition;
 pub mod fake;
+mod fences;
 pub mod fork;
 pub mod log;
 pub mod node;
@@ -34,6 +35,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 pub use cluster::{ARMS, Arm, Cluster, TestNode};
+pub use fences::{hours_above, is_fence_of};
 pub use polling::{eventually, pause_since, until_ok, wait_until};
 pub use redis_cluster::RedisCluster;
 pub use ringlock_servers::{process, proxy};

@@ -29,7 +29,7 @@
 //! the only place that decides how long to wait before each step.
 //!
 //! - The coordinator's view is always a decided view, and its epoch only increases.
-//! - Every proposal is for the epoch that follows this view.
+//! - Every proposal is the successor of this view.
 //! - Every wait runs on the coordinator's own clock, starts at its own observation, and includes a
 //!   margin for clock drift (V4). It also credits the time that a majority of the members has
 //!   measured for an earlier coordinator (M13).
@@ -199,8 +199,7 @@ impl Transition {
 
     /// Makes [`Goal::Keep`] advance past `epoch`, whose fence counters are running out (B16).
     ///
-    /// The next view has the same topology and nonces, and resets the counters. Nothing is proposed
-    /// while a change is in progress, because the change leads to a new epoch anyway.
+    /// The next view differs only in its range of fences, also while a change is in progress.
     pub fn renew(&mut self, epoch: u32) {
         self.epoch_to_advance = Some(epoch);
     }
@@ -380,9 +379,9 @@ impl Transition {
         let is_repeated = self.epoch_to_advance == Some(self.view.id().epoch);
         // K10: the view that has taken the next epoch may have kept the plans valid.
         let are_plans_valid = self.epoch_to_advance >= Some(self.view.plans_since());
-        let repeat = || self.view.repeated_in(self.view.id().epoch + 1).map(propose);
+        let repeat = || self.view.repeated().map(propose);
         let step = match &self.goal {
-            Goal::Keep if is_repeated && self.view.next().is_none() => repeat(),
+            Goal::Keep if is_repeated => self.view.renewed().map(propose),
             Goal::Keep if is_in_progress => Ok(Action::Done),
             Goal::Keep => self.automatic_step(now),
             Goal::Abort if are_plans_valid && self.view.is_automatic_change() => {
@@ -1570,11 +1569,11 @@ mod tests {
         script.moves_to(stable(5, &OLD));
         script.serve(&OLD);
         script.is_done();
-        // A change leads to another epoch anyway.
+        // The joint phase continues.
         script.moves_to(joint(6, &OLD, &NEW, 6));
         script.coordinator.renew(6);
         script.serve(&OLD);
-        script.is_done();
+        assert_same(&script.proposes(), &joint(7, &OLD, &NEW, 6));
     }
 
     #[test]

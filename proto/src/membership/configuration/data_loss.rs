@@ -12,8 +12,7 @@ pub enum OnDataLoss {
     #[default]
     Wait,
     /// The server grants locks again at once, and evictions are ignored. **A key can then have
-    /// two holders**, and fencing tokens can repeat if the cluster is recreated by a process that
-    /// does not remember it. For development, CI, and locks that only prevent duplicate work.
+    /// two holders**. For development, CI, and locks that only prevent duplicate work.
     Continue,
 }
 

@@ -15,7 +15,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use self::document::{ChangeRecord, Document, VersionHeader};
 use crate::escape::for_display;
-use crate::lease::{EPOCH_LIMIT, Key};
+use crate::lease::{Counting, FenceRange, Key};
+use crate::membership::configuration::numbering::Numbering;
 use crate::membership::configuration::topology::{
     Layout, Node, RingPosition, Topology, TopologyError,
 };
@@ -34,9 +35,9 @@ const MAX_JOINT_ARCS: u64 = 1 << 16;
 /// The newest format version of the view document. Newer versions are rejected.
 ///
 /// Each document uses the oldest version that can represent it, so that older routers can read it.
-/// Version 2 adds semaphores and shared leases, version 3 `on_data_loss = "continue"`, and version 4
-/// automatic failover.
-pub const DOCUMENT_VERSION: u32 = 4;
+/// Version 2 adds semaphores and shared leases, version 3 `on_data_loss = "continue"`, version 4
+/// automatic failover, and version 5 a stored range of fences.
+pub const DOCUMENT_VERSION: u32 = 5;
 
 /// A set of members, by name.
 pub type Names = BTreeSet<String>;
@@ -49,6 +50,7 @@ pub type Nonces = BTreeMap<String, Nonce>;
 #[derive(Clone)]
 pub struct View {
     id: ViewId,
+    fences: FenceRange,
     document: Arc<str>,
     members: Vec<Member>,
     layout: Layout,
@@ -118,8 +120,20 @@ impl View {
     /// # Errors
     /// Returns [`TopologyError`] if the topology, epoch or nonces are invalid.
     pub fn stable(epoch: u32, topology: Topology, nonces: &Nonces) -> Result<Self, TopologyError> {
+        Self::numbered(Numbering::of_epoch(epoch), topology, nonces)
+    }
+
+    /// Like [`Self::stable`], with a given range of fences.
+    ///
+    /// # Errors
+    /// Returns [`TopologyError`] if the topology, numbering or nonces are invalid.
+    pub fn numbered(
+        numbering: Numbering,
+        topology: Topology,
+        nonces: &Nonces,
+    ) -> Result<Self, TopologyError> {
         Self::write(Document::new(
-            epoch,
+            numbering,
             Cow::Owned(topology.canonical()),
             Cow::Borrowed(nonces),
         ))
@@ -144,7 +158,11 @@ impl View {
         });
         Self::write(Document {
             joint,
-            ..Document::new(epoch, Cow::Owned(from.canonical()), Cow::Borrowed(nonces))
+            ..Document::new(
+                Numbering::of_epoch(epoch),
+                Cow::Owned(from.canonical()),
+                Cow::Borrowed(nonces),
+            )
         })
     }
 
@@ -203,9 +221,9 @@ impl View {
         document: Arc<str>,
         parsed: Document<'_>,
     ) -> Result<Self, TopologyError> {
-        if id.epoch == 0 || id.epoch >= EPOCH_LIMIT {
-            return Err(damaged(id, &"its epoch is out of range"));
-        }
+        let Some(fences) = parsed.valid_fences() else {
+            return Err(damaged(id, &"its epoch or its fences are out of range"));
+        };
         if !parsed.has_valid_failover() {
             return Err(damaged(id, &"its failover state does not fit its topology"));
         }
@@ -243,6 +261,7 @@ impl View {
         match members {
             Some(members) if members.len() == nonces.len() => Ok(Self {
                 id,
+                fences,
                 document,
                 members,
                 layout,
@@ -251,6 +270,27 @@ impl View {
             }),
             _ => Err(damaged(id, &"not one nonce per node")),
         }
+    }
+
+    /// Returns the view's epoch and its range of fences.
+    #[inline]
+    pub fn numbering(&self) -> Numbering {
+        Numbering {
+            epoch: self.id.epoch,
+            fences: self.fences,
+        }
+    }
+
+    /// Returns the fences that the view may grant.
+    #[inline]
+    pub fn fences(&self) -> FenceRange {
+        self.fences
+    }
+
+    /// Returns how the values of the fence counter `slot` map to fences.
+    #[inline]
+    pub fn counting(&self, slot: FenceCounterId) -> Counting {
+        self.numbering().counting(slot)
     }
 
     /// Returns the view's canonical document.
@@ -874,9 +914,9 @@ mod tests {
     fn a_document_of_another_format_is_reported_by_its_format_version() {
         let view = stable(&["a", "b", "c"], 1).unwrap();
         for (part, other) in [
-            ("\"ringlock\":1", "\"ringlock\":5"),
-            ("\"ringlock\":1", "\"ringlock\":5,\"quorums\":{\"a\":[1]}"),
-            ("{\"ringlock\":1", "{\"shards\":null,\"ringlock\":5"),
+            ("\"ringlock\":1", "\"ringlock\":6"),
+            ("\"ringlock\":1", "\"ringlock\":6,\"quorums\":{\"a\":[1]}"),
+            ("{\"ringlock\":1", "{\"shards\":null,\"ringlock\":6"),
         ] {
             let text = view.document().replacen(part, other, 1);
             let id = ViewId {
@@ -888,7 +928,7 @@ mod tests {
                 matches!(
                     refused,
                     TopologyError::Form {
-                        form: 5,
+                        form: 6,
                         known: DOCUMENT_VERSION,
                         ..
                     }
@@ -896,13 +936,44 @@ mod tests {
                 "{refused}"
             );
             assert!(
-                refused.to_string().contains("format version 5"),
+                refused.to_string().contains("format version 6"),
                 "{refused}"
             );
         }
     }
 
     /// Routers of earlier versions read what they can serve, and nothing else.
+    #[test]
+    fn a_view_of_format_5_stores_a_valid_range() {
+        let names = ["a", "b", "c"];
+        let view = View::stable(1 << 28, topology(&names, 1), &nonces(&names)).unwrap();
+        let FenceRange { floor, size } = view.fences();
+        let range = format!(r#""fences":{{"floor":{floor},"size":{size}}},"#);
+        let start = format!(r#"{{"ringlock":5,"epoch":268435456,{range}"stable":"#);
+        assert!(view.document().starts_with(&start), "{}", view.document());
+        let read = |other: &str| {
+            let text = view.document().replacen(&range, other, 1);
+            let digest = xxh3_128(text.as_bytes());
+            View::read(
+                ViewId {
+                    digest,
+                    ..view.id()
+                },
+                &text,
+            )
+            .map(|it| it.fences())
+        };
+        assert_eq!(read(&range), Ok(view.fences()));
+        for other in [
+            "",
+            r#""fences":{"floor":1,"size":0},"#,
+            r#""fences":{"floor":1,"size":17592186044417},"#,
+            r#""fences":{"floor":9223372036854775807,"size":2},"#,
+        ] {
+            assert!(read(other).is_err(), "{other}");
+        }
+    }
+
     #[test]
     fn a_document_has_the_oldest_format_that_can_express_it() {
         let names = ["a", "b", "c"];

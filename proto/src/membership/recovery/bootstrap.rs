@@ -18,7 +18,7 @@
 //! compare-and-set that fails on a server that has adopted a view.
 
 mod adoption;
-mod clock_epoch;
+mod agreed_time;
 mod goal;
 mod promotion_checks;
 mod server;
@@ -26,7 +26,7 @@ mod takeover;
 
 use std::time::Duration;
 
-use self::clock_epoch::agreed_epoch;
+use self::agreed_time::AgreedTime;
 pub use self::goal::{Goal, diverges};
 #[doc(hidden)]
 pub use self::promotion_checks::PromotionChecks as FailoverChecks;
@@ -37,6 +37,7 @@ use self::takeover::TakeoverDelay;
 use crate::lease::FORCE_EPOCH_GAP;
 use crate::membership::change::requests::{quarantine, quarantine_with_view};
 use crate::membership::configuration::cluster_name::{origin, renewed};
+use crate::membership::configuration::numbering::{MIN_VIEW_AGE, Numbering, epoch_from_time};
 use crate::membership::configuration::topology::{Node, TopologyError};
 use crate::membership::configuration::view::{Nonces, View};
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
@@ -92,8 +93,11 @@ pub struct Bootstrap {
     is_outdated: bool,
     /// Whether the goal's view has been replaced by [a later one](Self::learn).
     has_later_view: bool,
-    /// The time-derived epoch, and the servers whose clocks disagree about it.
-    clock_epoch: (u32, Vec<usize>),
+    /// The time of the latest observation by the wall clocks.
+    wall_clock: AgreedTime,
+    began_at: Instant,
+    /// The end of the highest range among the views that members have accepted, or former primaries know.
+    other_end: u64,
     /// The ballot with which surviving members are asked what they have accepted.
     ballot: Ballot,
     /// The nodes outside `servers` that an accepted view names, until they have been asked.
@@ -133,7 +137,9 @@ impl Bootstrap {
             observed_at: now,
             is_outdated: true,
             has_later_view: false,
-            clock_epoch: (0, Vec::new()),
+            wall_clock: AgreedTime::default(),
+            began_at: now,
+            other_end: 0,
             ballot: Ballot { round: 1, proposer },
             joining: Vec::new(),
             former_primary_idle: None,
@@ -172,6 +178,7 @@ impl Bootstrap {
     /// Takes into account a view that a former primary knows (T9). If it is later than the
     /// goal's, this bootstrap only stores it on the servers, for the next one.
     pub fn learn(&mut self, view: View) {
+        self.other_end = self.other_end.max(view.fences().end());
         if view.id().epoch <= self.goal.known_requirements().epoch {
             // T11: under another cluster name, the view may be the later one all the same.
             if self.goal.known_view.as_ref().map(View::cluster) != Some(view.cluster()) {
@@ -217,7 +224,7 @@ impl Bootstrap {
     ) {
         debug_assert_eq!(reports.len(), self.servers.len());
         let clocks: Vec<_> = reports.iter().map(|report| report.wall_clock).collect();
-        self.clock_epoch = agreed_epoch(wall_clock, &clocks);
+        self.wall_clock = AgreedTime::new(wall_clock, &clocks);
         let is_takeover = self.is_late_takeover(&reports[0].status, now);
         self.takeover_delay
             .adapt(now.saturating_since(asked_at), is_takeover);
@@ -228,7 +235,7 @@ impl Bootstrap {
             {
                 self.stopped = Some(StopReason::Superseded);
             }
-            server.observe(now, report, self.clock_epoch.0);
+            server.observe(now, report, epoch_from_time(self.wall_clock.time));
         }
         // C10: two addresses of an opaque server show as such only once it has a nonce.
         let opaque = self
@@ -290,8 +297,9 @@ impl Bootstrap {
         }
     }
 
-    /// T6: the lost members may have served `view`, with its times and its other nodes.
+    /// T6: the lost members may have served `view`, with its fences, its times and its other nodes.
     fn on_accepted(&mut self, view: &View) {
+        self.other_end = self.other_end.max(view.fences().end());
         self.merged.wait = self.merged.wait.max(Requirements::from_view(view).wait);
         let is_outside = |node: &&Node| self.servers.iter().all(|it| it.name != node.name);
         self.joining
@@ -313,7 +321,7 @@ impl Bootstrap {
     /// Returns the next step. `fresh` must return a string that has never been used.
     ///
     /// # Errors
-    /// [`TopologyError`]: the topology is invalid, or the epochs are exhausted.
+    /// [`TopologyError`]: the topology is invalid, or the fences are exhausted.
     pub fn next(&self, mut fresh: impl FnMut() -> Nonce) -> Result<Step, TopologyError> {
         if let Some(reason) = &self.stopped {
             return Ok(Step::Stop(reason.clone()));
@@ -356,7 +364,10 @@ impl Bootstrap {
         if self.observed_at < due {
             return Ok(Step::Wait(due));
         }
-        Ok(Step::Adopt(Box::new(self.view(required, &fresh())?)))
+        Ok(match self.numbering(required) {
+            Some(numbering) => Step::Adopt(Box::new(self.view(numbering, &fresh())?)),
+            None => Step::Wait(self.began_at + MIN_VIEW_AGE),
+        })
     }
 
     /// Returns the next server to quarantine. A force begins with the nodes that were leaving,
@@ -388,7 +399,7 @@ impl Bootstrap {
 
     /// Returns the indexes of the servers whose clocks keep this process from trusting its own (T4).
     pub fn disagreeing_clocks(&self) -> &[usize] {
-        &self.clock_epoch.1
+        &self.wall_clock.disagreeing
     }
 
     /// Returns true if the first server has this process's nonce.
@@ -475,8 +486,7 @@ impl Bootstrap {
             let server = self.servers.iter().position(has_record).unwrap_or(0);
             return wait.or(Some(Step::Stop(StopReason::LargerCluster(server))));
         }
-        // T4: only the time-derived epoch keeps fences above those of a cluster that left no
-        // record.
+        // T4: only the clock keeps fences above those of a cluster that left no record.
         let wrong_clocks = self.disagreeing_clocks();
         if self.knows_no_epoch() && !is_waived && !wrong_clocks.is_empty() {
             if self.needs_history() {
@@ -501,7 +511,8 @@ impl Bootstrap {
         })
     }
 
-    fn view(&self, required: Requirements, fresh: &str) -> Result<View, TopologyError> {
+    /// Returns the new view's epoch and fences, or `None` if it is too early for them (T4).
+    fn numbering(&self, required: Requirements) -> Option<Numbering> {
         // T4, F2: the margins cover views that nobody saw.
         let margin = match required {
             Requirements { epoch: 0, .. } => 1,
@@ -510,17 +521,24 @@ impl Bootstrap {
             } => FORCE_EPOCH_GAP,
             _ => BOOTSTRAP_EPOCH_GAP,
         };
-        let epoch = required
-            .epoch
-            .saturating_add(margin)
-            .max(self.clock_epoch.0);
+        let known = self.goal.known_view.iter().chain(&self.goal.foreign_views);
+        let ends = known.map(|view| view.fences().end());
+        Numbering::bootstrapped(
+            required.epoch.saturating_add(margin),
+            ends.fold(self.other_end, u64::max),
+            self.wall_clock.time,
+            self.observed_at.saturating_since(self.began_at),
+        )
+    }
+
+    fn view(&self, numbering: Numbering, fresh: &str) -> Result<View, TopologyError> {
         let name = renewed(self.goal.known_view.as_ref().map(View::cluster), fresh);
         let topology = self.goal.topology.clone().named(&name);
         let is_member = |server: &&Server| self.goal.includes(&server.name);
         let nonces: Nonces = (self.servers.iter().filter(is_member))
             .filter_map(|server| Some((server.name.clone(), server.status.nonce.clone()?)))
             .collect();
-        View::stable(epoch, topology, &nonces)
+        View::numbered(numbering, topology, &nonces)
     }
 }
 

@@ -197,7 +197,6 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 struct ExitReport {
     #[serde(flatten)]
     key: KeyText,
-    fence: u64,
     /// The fencing token as a string, because many JSON parsers round such large numbers.
     fence_text: String,
     /// The number of the permit; `null` for a lock.
@@ -376,7 +375,6 @@ fn report(
     };
     let ended = ExitReport {
         key: KeyText::new(options.key().as_bytes()),
-        fence,
         fence_text: fence.to_string(),
         slot,
         code,

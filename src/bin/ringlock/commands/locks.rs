@@ -106,10 +106,9 @@ pub(crate) struct Lock {
     pub(crate) votes: Option<Vec<EntryCount>>,
     /// Whether the lock is stored on a quorum.
     pub(crate) is_quorum: Option<bool>,
-    /// An upper bound on the fencing tokens granted for the key so far.
-    pub(crate) fence_at_most: Option<u64>,
-    /// The fencing token as a string, because many JSON parsers round such large numbers.
-    fence_at_most_text: Option<String>,
+    /// An upper bound on the fencing tokens granted for the key so far. It is a string, because many JSON
+    /// parsers round such large numbers.
+    pub(crate) fence_at_most_text: Option<String>,
 }
 
 pub(crate) async fn run(
@@ -388,7 +387,6 @@ fn lock(snapshot: &ClusterSnapshot<'_>, holding: &LockView, fence: Option<u64>) 
         is_quorum: voters
             .zip(place.as_ref())
             .map(|(voters, place)| place.placement.has_quorum(voters)),
-        fence_at_most: fence,
         fence_at_most_text: fence.map(|fence| fence.to_string()),
     }
 }
@@ -450,7 +448,7 @@ pub(crate) fn rows(locks: &[Lock]) -> String {
             lock.remaining_text(),
             lock.on.join(", "),
             lock.votes(),
-            or_dash(lock.fence_at_most),
+            or_dash(lock.fence_at_most_text.as_ref()),
         ]);
     }
     table.to_string()

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use ringlock::proto::membership::decision::Decision;
+use ringlock::proto::membership::raise::is_raised_above;
 use ringlock::rebalancer::{Phase, Progress, RaiseLimit, RaiseRefusal, RebalanceError};
 use ringlock::{Config, Fence};
 use serde::Serialize;
@@ -15,20 +16,18 @@ use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::progress::ProgressReporter;
 
-const READ_EXACTLY: &str = "read the fencing token from the resource as a 64-bit integer or as text, and pass all of its digits";
-
 /// Make all new fencing tokens higher than a given value. This cannot be undone.
 ///
-/// Use it when resources reject writes after all servers lost their data: the new cluster may have
-/// started below the old tokens. Locks stay available, and existing leases keep their tokens. The
-/// command succeeds only when every node serves the new epoch, and it is safe to repeat.
+/// Use it when a resource has stored a higher token: one of another lock system, or of a lost cluster
+/// whose clocks were ahead. Locks stay available, and existing leases keep their tokens. The
+/// command succeeds only when every node serves the new view, and it is safe to repeat.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// The highest fencing token that any protected resource has stored.
     #[arg(value_name = "FENCE", allow_negative_numbers = true, value_parser = parse_fence)]
     above: Fence,
 
-    /// Accept a fencing token whose epoch is more than one year ahead of the time-based epoch.
+    /// Accept a fencing token that a new cluster would reach only in more than a year.
     #[arg(long)]
     allow_far_ahead: bool,
 
@@ -39,7 +38,7 @@ pub(crate) struct Options {
 fn parse_fence(text: &str) -> Result<Fence, String> {
     text.parse().map_err(|error| {
         if text.contains(['.', 'e', 'E']) && text.parse::<f64>().is_ok() {
-            format!("a floating-point number has lost digits: {READ_EXACTLY}")
+            "a floating-point number has lost digits: read the fencing token from the resource as a 64-bit integer or as text, and pass all of its digits".into()
         } else {
             format!("{error}, in decimal digits without a sign or leading zeros")
         }
@@ -54,7 +53,7 @@ struct Raised {
     from: String,
     /// The view that every node serves now.
     to: String,
-    /// False if the epoch was high enough before the command.
+    /// False if the tokens were high enough before the command.
     is_raised: bool,
 }
 
@@ -89,10 +88,11 @@ pub(crate) async fn run(
                 reporter.readmission(progress);
             }
         };
+        let is_raised = !is_raised_above(router.view().fences(), options.above);
         let raised = rebalancer.raise_fences(options.above, limit, watch).await;
-        raised.map_err(failure)
+        Ok((raised.map_err(failure)?, is_raised))
     };
-    let report = tokio::select! {
+    let (report, is_raised) = tokio::select! {
         report = raise => report?,
         exit = interrupts.recv() => {
             let message = "interrupted: the fences may or may not be raised";
@@ -103,7 +103,7 @@ pub(crate) async fn run(
         above: options.above.to_string(),
         from: report.from.to_string(),
         to: report.to.to_string(),
-        is_raised: report.from.epoch <= options.above.epoch(),
+        is_raised,
     };
     output.report(&raised, human)?;
     Ok(ExitCode::SUCCESS)
@@ -113,7 +113,6 @@ fn failure(error: RebalanceError) -> Failure {
     match error {
         RebalanceError::RaiseRefused(refusal) => {
             let next = match refusal {
-                RaiseRefusal::Rounded { .. } => READ_EXACTLY,
                 RaiseRefusal::FarAhead { .. } => {
                     "check the fence and the clocks; if they are right, add --allow-far-ahead, which cannot be undone"
                 }

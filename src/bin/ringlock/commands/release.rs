@@ -374,7 +374,9 @@ fn refusal(key: &Key, held: &[Lock]) -> Failure {
         let (who, on) = (lock.holder_text(), lock.on.join(", "));
         format!("by {who} on {on} for up to {}", lock.remaining_text())
     });
-    let fence = held.iter().find_map(|lock| lock.fence_at_most);
+    let fence = held
+        .iter()
+        .find_map(|lock| lock.fence_at_most_text.as_ref());
     let fence = fence.map_or_else(String::new, |fence| format!(" (at most {fence})"));
     let message = format!(
         "{} is held {}. The holder keeps relying on its lease, and its writes are rejected only \

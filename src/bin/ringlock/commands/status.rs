@@ -61,7 +61,7 @@ struct Status {
     view: Option<String>,
     epoch: Option<u32>,
     /// The time, in RFC 3339, until which a total data loss would lower the fencing tokens; `null`
-    /// if the epoch is not ahead of the time-based epoch.
+    /// unless they were raised above the clock.
     epoch_ahead_until: Option<String>,
     /// What the cluster does after a data loss; `null` if no view is served.
     on_data_loss: Option<OnDataLoss>,

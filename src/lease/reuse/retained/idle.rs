@@ -135,7 +135,8 @@ impl Lease {
         queues: &Arc<LocalQueue<Self>>,
     ) {
         let retained = self.retained.as_ref();
-        if let Some(retained) = retained.filter(|retained| retained.count_holder(fence)) {
+        if let Some(retained) = retained.filter(|it| it.count_holder(fence, &self.view_nodes.view))
+        {
             retained.record_grant(self.read(LeaseState::rtt), streak.pauses());
             let end = RetentionEnd {
                 retained: Arc::clone(retained),

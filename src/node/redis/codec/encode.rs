@@ -11,6 +11,7 @@ use crate::node::redis::resp::encoder::{
     array, bulk, bulk_number, bulk_with_prefix, command, number,
 };
 use crate::proto::lease::{Key, Token, Ttl};
+use crate::proto::membership::numbering::stores_range;
 use crate::proto::membership::seal::seal_ballot;
 use crate::proto::node::lossy::COUNTER_BASE;
 use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
@@ -296,6 +297,8 @@ impl Dialect {
                 document,
                 nonce,
             } => {
+                let has_base = self.lossy.is_some() || stores_range(view.epoch);
+                let base = has_base.then(|| COUNTER_BASE.to_string());
                 let (epoch, view) = (view.epoch.to_string(), view.to_string());
                 let mut arguments = vec![
                     epoch.as_bytes(),
@@ -304,7 +307,7 @@ impl Dialect {
                     nonce.as_bytes(),
                     incarnation,
                 ];
-                arguments.extend(counter_base.as_deref().map(str::as_bytes));
+                arguments.extend(base.as_deref().map(str::as_bytes));
                 call(Script::Adopt, &[id, member, counters], &arguments);
             }
             Request::Restamp { expected } => {

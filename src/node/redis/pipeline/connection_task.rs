@@ -17,7 +17,7 @@ use crate::node::redis::pipeline::reader::ConnectionReader;
 use crate::node::redis::pipeline::state::Pipeline;
 use crate::node::redis::tracking::Tracker;
 use crate::proto::backoff::Backoff;
-use crate::proto::node::evictions::{EvictionHistory, is_out_of_spare_epochs};
+use crate::proto::node::evictions::EvictionHistory;
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
@@ -138,18 +138,12 @@ impl ConnectionTask {
         evictions.set_lossy(connection.dialect.lossy);
         let count = connection.evicted_keys;
         let keeps_evicting = self.eviction_history.observe(clock::now(), count, wait);
-        if !evictions.need_check_behind() {
+        if !keeps_evicting || !evictions.need_check_behind() {
             return Ok(());
         }
-        let problem = if is_out_of_spare_epochs(&connection.status) {
-            "the server has evicted keys, and the cluster has too few epochs left to recover from evictions: set maxmemory-policy to noeviction".into()
-        } else if keeps_evicting {
-            format!(
-                "the server keeps evicting keys, and any of them may be a lock: {EVICTION_CHOICES}"
-            )
-        } else {
-            return Ok(());
-        };
+        let problem = format!(
+            "the server keeps evicting keys, and any of them may be a lock: {EVICTION_CHOICES}"
+        );
         Err(NodeError::new(NodeErrorKind::Evicting, problem))
     }
 

@@ -9,7 +9,7 @@ use crate::proto::time::Instant;
 /// The server's wall clock and its observed steps, readable without a lock.
 #[derive(Debug, Default)]
 pub(crate) struct ServerClock {
-    /// The server's wall clock at zero of the local clock, in seconds. 0 until it is first read.
+    /// The server's wall clock at zero of the local clock, in nanoseconds. 0 until it is first read.
     wall_origin: AtomicU64,
     /// The local time since which no forward step of the server's clock was seen, in nanoseconds. 0
     /// until that clock is first read.
@@ -22,15 +22,16 @@ impl ServerClock {
     /// Records that the server's wall clock showed `time` at the local time `at`.
     pub(crate) fn set_wall_clock(&self, at: Instant, time: Duration) {
         let origin = time.saturating_sub(Duration::from_nanos(at.as_nanos()));
-        self.wall_origin.store(origin.as_secs(), Ordering::Relaxed);
+        let nanos = u64::try_from(origin.as_nanos()).unwrap_or(u64::MAX);
+        self.wall_origin.store(nanos, Ordering::Relaxed);
     }
 
-    /// Returns the server's wall clock, accurate to a few seconds, once it has been read.
+    /// Returns the server's wall clock, accurate to a round trip, once it has been read.
     pub(crate) fn wall_clock(&self) -> Option<Duration> {
         match self.wall_origin.load(Ordering::Relaxed) {
             0 => None,
             origin => {
-                Some(Duration::from_secs(origin) + Duration::from_nanos(clock::now().as_nanos()))
+                Some(Duration::from_nanos(origin) + Duration::from_nanos(clock::now().as_nanos()))
             }
         }
     }

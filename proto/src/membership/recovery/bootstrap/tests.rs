@@ -10,7 +10,7 @@ use super::takeover::OUTDATED_DELAY_FACTOR;
 use super::*;
 use crate::membership::change::transition::adopt;
 use crate::membership::configuration::topology::{PermitLimit, Topology};
-use crate::membership::recovery::epoch_from_time;
+use crate::membership::numbering::epoch_from_time;
 use crate::membership::recovery::quarantine_record::{QuarantineRecord, joining_nonce};
 use crate::node::lock_table::LockTable;
 

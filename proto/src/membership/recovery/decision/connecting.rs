@@ -15,6 +15,7 @@ use crate::membership::recovery::loss_waits::waits_after_loss;
 use crate::membership::recovery::missed_change::latest_known;
 use crate::membership::recovery::quarantine_record::remain_after_force;
 use crate::membership::servers::identity::{keeps_address, vouches_for};
+use crate::node::message::ViewId;
 
 /// Covers the reconnect of a router, and the rounding of a server's uptime to whole seconds.
 const RESTAMP_MARGIN: Duration = Duration::from_secs(2);
@@ -134,7 +135,11 @@ impl Connect<'_> {
             known.is_for_force || error.is_replica() && !members.may_be_outdated(view)
         })?;
         follow(members.later_view(view, members)?)?;
-        if seeds.newest().is_none() || members.has_lost_majority(view) {
+        let has_twin = |it: ViewId| it.epoch == view.id().epoch && it != view.id();
+        if seeds.newest().is_none()
+            || members.has_lost_majority(view)
+            || members.newest().is_some_and(has_twin)
+        {
             // The view of a stopped or retired server is of a cluster that has been recreated since.
             follow(members.recreated_view(view)?)?;
         }

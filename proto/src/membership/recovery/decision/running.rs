@@ -21,7 +21,15 @@ pub(super) fn decide(
     is_bootstrapping: bool,
 ) -> Result<Decision, Decision> {
     let members = survey.poll(Group::Members)?;
-    follow(members.successor(view)?)?;
+    let successor = members.successor(view)?;
+    // V5: a later bootstrap has lower fences if this view was raised above the clock.
+    let is_lower = |it: &&Arc<View>| {
+        it.cluster() != view.cluster() && !it.numbering().is_above(view.numbering())
+    };
+    if let Some(recreated) = successor.as_ref().filter(is_lower) {
+        return Ok(Decision::Raise(Arc::clone(recreated)));
+    }
+    follow(successor)?;
     survey.verify_aliases(Group::Members)?;
     if !is_bootstrapping {
         follow(members.later_stored_view(view, members)?)?;

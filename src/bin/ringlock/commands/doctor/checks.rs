@@ -394,11 +394,9 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
     families(snapshot, report);
     super::views::check(config, snapshot, report);
     let Some(view) = &snapshot.view else { return };
-    // The epoch of every recently created cluster is ahead of the time-based epoch, so this is not
-    // a warning.
     let fences = snapshot.epoch_ahead_until().map_or_else(
         || "fencing tokens would keep increasing after a total data loss".into(),
-        |until| format!("after a total data loss before {until}, run `ringlock raise-fences` if tokens have fallen"),
+        |until| format!("fencing tokens are ahead of the clock: after a total data loss before {until}, run `ringlock raise-fences`"),
     );
     report.ok("fences", None, fences);
     let config = snapshot.expected_config(config);

@@ -1,6 +1,6 @@
 -- ADOPT: serve a decided view, if nonce and incarnation are as it lists them.
 -- KEYS: id, member, counters. ARGV: epoch, view, document, nonce,
--- incarnation, for a lossy server the base of its fence counter (A6), mark.
+-- incarnation, optionally the base of the single-owner fence counter (A6), mark.
 -- It notes when the node begins to serve, for operators. If the node was quarantined by a
 -- version that does not write `since`, it does not: see `stamp.rs`.
 -- Replies {mark, answer}: 1 (done, or as new a view is served already); where
@@ -22,17 +22,13 @@ if tonumber(member[3] or -1) < tonumber(ARGV[1]) then
   redis.call('SET', KEYS[2], '', 'NX')
   -- `epoch` is there from ADOPT to QUARANTINE.
   local time = member[4] and not member[3] and redis.call('TIME')
-  -- Counters start afresh: the epoch leads the fence.
+  -- Counters start afresh: each view has its own range of fences.
   redis.call('DEL', KEYS[3])
-  local count = #ARGV == 7 and tonumber(ARGV[6]) or 0
+  if #ARGV == 7 then redis.call('HSET', KEYS[3], '1/0/0', ARGV[6]) end
   if time then
     local now = time[1] * 1000 + math.floor(time[2] / 1000)
     redis.call('HSET', KEYS[2], 'admitted', string.format('%.0f', now))
-    -- T12: `counter_floor` in proto/src/membership/recovery.rs is the specification.
-    local floor = ((time[1] - 1577836800 - (ARGV[1] - 16) * 3600) * 1000000 + time[2]) * 32
-    if floor > 0 and floor <= 2 ^ 41 then count = count + floor end
   end
-  if count > 0 then redis.call('HSET', KEYS[3], '1/0/0', string.format('%.0f', count)) end
   redis.call('HSET', KEYS[2], 'epoch', ARGV[1], 'doc', ARGV[3])
   -- Leaves a trace in the command statistics that outlasts the deletion of all keys (T8).
   redis.pcall('HINCRBY', KEYS[2], 'epoch', 0)
