@@ -5,7 +5,6 @@
 //! constant.
 //!
 //! - `spans`, `entities`, `timeline`: the history, indexed by call, key, worker and node
-//! - `eras`: the total data losses across which fences need not increase
 //! - `exclusion`, `permits`, `documents`, `redis_writes`, `leases`, `quorums`, `waits`, `closing`:
 //!   claims about the workers' records
 //! - `linearizability`: a third-party check of the order of each key's leases
@@ -20,7 +19,6 @@ mod closing;
 mod continuity;
 mod documents;
 mod entities;
-mod eras;
 mod exclusion;
 mod leases;
 mod linearizability;

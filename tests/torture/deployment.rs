@@ -28,6 +28,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ringlock::Change;
+use tokio::runtime::Handle;
+
 use crate::deployment::cli::Cli;
 pub(crate) use crate::deployment::coverage::gaps as coverage_gaps;
 pub(crate) use crate::deployment::job::run_command as run_job_command;
@@ -35,6 +38,7 @@ use crate::deployment::jobs::{Jobs, LANES};
 use crate::deployment::schedule::{Event, Schedule};
 use crate::fault_injector::FaultInjector;
 use crate::fault_schedule::Planned;
+use crate::history::Action;
 use crate::settings::{FAULTS_STOPPED, Settings};
 
 /// Runs the planned faults, the jobs and the events; returns the failures. A short run is
@@ -68,6 +72,7 @@ pub(crate) fn run(
                 Event::Failover(event) => failover::fail_over(injector, event),
                 Event::Seal(event, then) => failover::seal(injector, &cli, event, *then),
                 Event::Outage(event) => outage::run(injector, &jobs, event),
+                Event::Change => reweight(injector),
             };
             if let Err(error) = result {
                 failures.push(format!("{event:?}: {error}"));
@@ -77,6 +82,24 @@ pub(crate) fn run(
         failures.extend(faults.join().expect("the planned faults"));
         failures
     })
+}
+
+/// Gives the first node another weight. A bootstrap that remembers nothing undoes that.
+fn reweight(injector: &FaultInjector) -> Result<(), String> {
+    let _suspended = injector.suspend();
+    wait_until_healthy(injector)?;
+    let router = injector.testbed.router().ok_or("no router is connected")?;
+    let node = router.view().topology().nodes[0].clone();
+    let (node, weight) = (node.name, node.weight % 2 + 1);
+    let change = Change::Reweight { node, weight };
+    let (what, rebalancer) = (format!("{change:?}"), router.rebalancer());
+    let applied = Handle::current().block_on(async {
+        let plan = rebalancer.plan([change]).await?;
+        rebalancer.apply(&plan, |_| {}).await
+    });
+    applied.map_err(|error| error.to_string())?;
+    injector.log.write(Action::Changed { what, error: None });
+    Ok(())
 }
 
 /// Waits until every member serves the newest view.

@@ -78,8 +78,8 @@ const ALL: [Kind; 15] = [
 /// The kinds that require a shim.
 const SHIMMED: [Kind; 2] = [Kind::Step, Kind::FillDisk];
 
-fn kinds(preset: Preset) -> &'static [Kind] {
-    match preset {
+fn kinds(settings: &Settings) -> &'static [Kind] {
+    match settings.preset {
         Preset::Ci | Preset::All | Preset::Single => &ALL,
         Preset::Kills => &[
             Kind::Kill,
@@ -117,6 +117,13 @@ fn kinds(preset: Preset) -> &'static [Kind] {
         Preset::Rolling => &[Kind::Kill],
         Preset::Service | Preset::Shards | Preset::Work => &[],
         Preset::Majority => &[Kind::Stall, Kind::Cut, Kind::Freeze, Kind::Deaf],
+        Preset::Blackout if settings.layout().continues => &[
+            Kind::Freeze,
+            Kind::Stall,
+            Kind::Cut,
+            Kind::Pause,
+            Kind::KillWorker,
+        ],
         Preset::Failover
         | Preset::Sentinel
         | Preset::Stale
@@ -141,7 +148,7 @@ pub(crate) fn plan(settings: &Settings, has_shim: bool) -> Vec<Planned> {
     let mut random = StdRng::seed_from_u64(settings.seed);
     let layout = settings.layout();
     let end = settings.length.saturating_sub(FAULTS_STOPPED);
-    let kinds = kinds(settings.preset).iter().copied();
+    let kinds = kinds(settings).iter().copied();
     let kinds: Vec<_> = kinds
         .filter(|kind| has_shim || !SHIMMED.contains(kind))
         .collect();

@@ -172,9 +172,6 @@ pub(crate) enum Action {
     FaultStarted { id: u64, fault: Fault },
     /// Fault `id` is over.
     FaultEnded { id: u64 },
-    /// Every server is empty, and no running process remembers the cluster. Fences may restart
-    /// at `calendar_epoch`, the number of hours since 2020.
-    Forgotten { calendar_epoch: u64 },
     /// A change of membership ended, or failed.
     Changed { what: String, error: Option<String> },
     /// The highest permit limit that a later call may see. Recorded before a change that may raise

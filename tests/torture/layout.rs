@@ -21,6 +21,8 @@ pub(crate) struct Layout {
     pub(crate) sentinels: usize,
     /// Whether the cluster has a `key_prefix` other than the default.
     pub(crate) has_key_prefix: bool,
+    /// Whether the cluster has `on_data_loss = "continue"`. It then loses data only while no lease is valid.
+    pub(crate) continues: bool,
     pub(crate) is_deployment: bool,
 }
 
@@ -34,6 +36,7 @@ impl Layout {
                 durable: DURABLE,
                 sentinels: 0,
                 has_key_prefix: false,
+                continues: false,
                 is_deployment: false,
             };
         }
@@ -43,7 +46,11 @@ impl Layout {
             _ => [3, 3, 5][(seed % 3) as usize],
         };
         // A quorum masks the fault of a single node, so most runs have one replica.
-        let has_quorum = members >= 3 && StdRng::seed_from_u64(!seed).random_bool(0.25);
+        let has_quorum = match preset {
+            // Four consecutive seeds cover both modes, with and without `continue`.
+            Preset::Blackout => !seed.is_multiple_of(2),
+            _ => members >= 3 && StdRng::seed_from_u64(!seed).random_bool(0.25),
+        };
         Self {
             members,
             servers: members,
@@ -56,6 +63,7 @@ impl Layout {
                 0
             },
             has_key_prefix: preset == Preset::Stale && !seed.is_multiple_of(2),
+            continues: preset == Preset::Blackout && seed % 4 >= 2,
             is_deployment: true,
         }
     }

@@ -67,6 +67,9 @@ impl Reported {
             config.router.max_ttl = MAX_TTL;
             config.router.view_lease = VIEW_LEASE;
             config.router.key_prefix = self.layout.key_prefix().into();
+            if self.layout.continues {
+                config.router.on_data_loss = ringlock::OnDataLoss::Continue;
+            }
         })
     }
 

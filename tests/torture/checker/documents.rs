@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::eras::RankedFence;
 use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
 use crate::history::{Action, Time};
@@ -11,7 +10,7 @@ use crate::history::{Action, Time};
 #[derive(Clone, Copy, Debug)]
 struct DocumentHold {
     is_reader: bool,
-    fence: RankedFence,
+    fence: u64,
     from: Time,
     until: Time,
 }
@@ -33,7 +32,7 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
         if from < until {
             let stay = DocumentHold {
                 is_reader: *is_reader,
-                fence: timeline.eras.rank(*fence, *from),
+                fence: *fence,
                 from: *from,
                 until: *until,
             };

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 
-use crate::checker::eras::RankedFence;
 use crate::checker::spans::Spans;
 use crate::history::{CallId, Fault, Refusal, Time};
 
@@ -69,7 +68,7 @@ pub(super) struct Call {
     pub(super) done: Time,
     /// The earliest time at which the library can have decided the grant.
     pub(super) granted_after: Time,
-    pub(super) fence: RankedFence,
+    pub(super) fence: u64,
     /// The expiry time at the grant.
     pub(super) until: Time,
     pub(super) view: u32,

@@ -4,7 +4,6 @@
 use todc_utils::{Action, History, Specification, WGLChecker};
 
 use crate::checker::entities::Call;
-use crate::checker::eras::RankedFence;
 use crate::history::Time;
 
 /// The number of leases checked together. Memory use is quadratic in this number.
@@ -13,8 +12,8 @@ const WINDOW: usize = 64;
 /// The grant of a lease with this fence, or the moment its holder stops relying on it.
 #[derive(Clone, Copy, Debug)]
 enum Operation {
-    Grant(RankedFence),
-    End(RankedFence),
+    Grant(u64),
+    End(u64),
 }
 
 /// The specification: at most one holder at a time, each with a higher fence.
@@ -22,11 +21,11 @@ struct Lock;
 
 impl Specification for Lock {
     /// The current holder's fence, and the highest fence so far.
-    type State = (Option<RankedFence>, RankedFence);
+    type State = (Option<u64>, u64);
     type Operation = Operation;
 
     fn init() -> Self::State {
-        (None, RankedFence::default())
+        (None, 0)
     }
 
     fn apply(operation: &Operation, &(holder, highest): &Self::State) -> (bool, Self::State) {

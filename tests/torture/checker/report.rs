@@ -135,7 +135,6 @@ impl Counts {
             | Action::Launched { .. }
             | Action::Worked { .. }
             | Action::Deposing { .. }
-            | Action::Forgotten { .. }
             | Action::FaultsStopped
             | Action::FinalAcquire { .. } => {}
         }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::checker::Rules;
 use crate::checker::entities::{Answer, Call, Extension, InjectedFault, Names, Worker};
-use crate::checker::eras::{Eras, RankedFence};
 use crate::checker::spans::Spans;
 use crate::history::{Action, CallId, Fault, Record, Time};
 
@@ -39,7 +38,6 @@ pub(super) struct Timeline<'a> {
     pub(super) stepped: Vec<Spans>,
     /// Calls that have records, but no start record.
     pub(super) strays: BTreeSet<CallId>,
-    pub(super) eras: Eras,
     pub(super) horizon: Time,
 }
 
@@ -66,7 +64,6 @@ impl<'a> Timeline<'a> {
         let mut timeline = Self {
             rules,
             horizon: order.last().map_or(0, |record| record.at),
-            eras: Eras::new(&order),
             order: Vec::new(),
             calls: Vec::new(),
             places: HashMap::new(),
@@ -118,7 +115,7 @@ impl<'a> Timeline<'a> {
                 view,
                 replicas,
             } => {
-                let (fence, until) = (self.eras.rank(*fence, at), *until);
+                let (fence, until) = (*fence, *until);
                 if let Some(call) = self.answered(*call_id, at, Answer::Granted) {
                     (call.fence, call.until, call.last_until) = (fence, until, until);
                     call.granted_after = at.min(*decided_after);
@@ -207,7 +204,7 @@ impl<'a> Timeline<'a> {
             answer: Answer::None,
             met_a_hold: false,
             done: Time::MAX,
-            fence: RankedFence::default(),
+            fence: 0,
             until: 0,
             view: 0,
             set: 0,

@@ -104,6 +104,9 @@ impl Cli {
         if self.layout.has_key_prefix && *setup != Setup::NoKeyPrefix {
             writeln!(text, "key_prefix = {:?}", self.layout.key_prefix()).expect("a string");
         }
+        if self.layout.continues {
+            text += "on_data_loss = \"continue\"\n";
+        }
         for node in nodes {
             let url = match setup {
                 Setup::OldAddress(moved) if *moved == node => self.old_url(),

@@ -20,6 +20,7 @@ pub(crate) fn gaps(settings: &Settings, records: &[Record]) -> Vec<String> {
                 // Events kill workers too.
                 None => has_planned_fault |= !matches!(fault, Fault::WorkerKilled { .. }),
             },
+            Action::Changed { error: None, .. } => events.push(EventKind::Change),
             Action::Launched { call_id, setup } => {
                 jobs.insert(call_id, setup_kind(setup));
             }

@@ -1,6 +1,6 @@
 //! Several servers restart together, with or without long-lived routers to notice it.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use ringlock_test_support::wait_until;
 use tokio::runtime::Handle;
@@ -11,13 +11,11 @@ use crate::deployment::wait_until_healthy;
 use crate::fault_injector::FaultInjector;
 use crate::history::{Action, Fault, Restart};
 use crate::server::has_state;
+use crate::settings::MAX_TTL;
 use crate::testbed::Testbed;
 
 /// How long running routers may take to quarantine the empty servers.
 const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The start of 2020, in seconds since 1970.
-const EPOCH_ORIGIN: u64 = 1_577_836_800;
 
 /// Executes an outage. Until the cluster has recovered, only network faults are mixed in: killing
 /// the last process or server that remembers the cluster would change what is promised.
@@ -81,12 +79,11 @@ fn without_routers(
         injector.log.write(Action::FaultEnded { id });
     };
     injector.processes.suspend_all(record, || {
-        restart_servers(testbed, outage);
-        if outage.restart == Restart::Empty {
-            let now = SystemTime::UNIX_EPOCH.elapsed().expect("a time after 1970");
-            let calendar_epoch = (now.as_secs() - EPOCH_ORIGIN) / 3_600;
-            injector.log.write(Action::Forgotten { calendar_epoch });
+        // Such a cluster does not wait for the leases that it has lost.
+        if testbed.layout.continues {
+            std::thread::sleep(MAX_TTL);
         }
+        restart_servers(testbed, outage);
         injector.with_network_faults(|| {
             jobs.run_first(&outage.first, true);
             jobs.open();

@@ -27,6 +27,8 @@ pub(super) enum EventKind {
     ForgottenLoss,
     /// All servers restart empty while routers are running.
     WitnessedLoss,
+    /// A node gets another weight.
+    Change,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +44,8 @@ pub(super) enum SetupKind {
 /// Returns the deck of events of a preset.
 pub(super) fn event_kinds(preset: Preset, layout: &Layout) -> Vec<EventKind> {
     use EventKind::{
-        Failover, ForgottenLoss, PartialRestore, SealAndFailover, SealAndRestart, TotalRestore,
-        WitnessedLoss,
+        Change, Failover, ForgottenLoss, PartialRestore, SealAndFailover, SealAndRestart,
+        TotalRestore, WitnessedLoss,
     };
     match preset {
         // A seal needs a majority of other nodes.
@@ -53,7 +55,8 @@ pub(super) fn event_kinds(preset: Preset, layout: &Layout) -> Vec<EventKind> {
         }
         Preset::Stale => vec![WitnessedLoss, SealAndRestart],
         Preset::Partial => vec![PartialRestore, TotalRestore],
-        Preset::Blackout => vec![ForgottenLoss, TotalRestore, WitnessedLoss],
+        Preset::Blackout if layout.continues => vec![Change, ForgottenLoss],
+        Preset::Blackout => vec![Change, Failover, ForgottenLoss, TotalRestore, WitnessedLoss],
         other => unreachable!("{other:?} has no deployment events"),
     }
 }
@@ -67,7 +70,7 @@ pub(super) fn setup_kinds(preset: Preset, layout: &Layout) -> Vec<SetupKind> {
         }
         Preset::Stale => vec![Current, OldAddress, ShortMaxTtl],
         Preset::Partial => vec![Current, FewerNodes, Urls],
-        Preset::Blackout => vec![Current, ShortMaxTtl, Urls],
+        Preset::Blackout if !layout.continues => vec![Current, ShortMaxTtl, Urls],
         _ => vec![Current],
     }
 }
@@ -77,6 +80,7 @@ pub(super) enum Event {
     Failover(NodeEvent),
     Seal(NodeEvent, AfterSeal),
     Outage(Outage),
+    Change,
 }
 
 /// The parameters of a failover or a restart of one node.
@@ -171,6 +175,7 @@ impl Schedule {
                 };
                 Event::Seal(self.node_event(), AfterSeal::Restart(restart))
             }
+            EventKind::Change => Event::Change,
             kind => Event::Outage(self.outage(kind)),
         }
     }
