@@ -31,6 +31,15 @@ pub(super) fn may_delete(command: &Command<'_>) -> bool {
     }
 }
 
+/// Returns true if the command may delete a key, or give it an expiry.
+pub(super) fn may_end_key(command: &Command<'_>) -> bool {
+    match &*command.name {
+        "SET" => command.has_option(3, &["EX", "PX", "EXAT", "PXAT"]),
+        "SETEX" | "PSETEX" => true,
+        _ => !matches!(effect(command), Some(Effect::Read | Effect::Add)),
+    }
+}
+
 /// Returns true if a migrating slot may refuse this command or a later one, although every key
 /// that they name is on the server.
 pub(super) fn conflicts_with_migration(command: &Command<'_>) -> bool {

@@ -3,7 +3,7 @@
 -- KEYS: the fence key; then the commands' keys, unless the user's ACL keeps them from being declared.
 -- ARGV: 1 the fence; 2 the fence key's TTL in seconds, or 0; 3 a key in the same hash slot that does not
 --       exist; 4 what a migration of the slot refuses: "all", "missing" keys, or "" for nothing;
---       5 the class of each command; 6 the resource's key, or "" if it is among the commands' keys;
+--       5 the class of each command, and "!" if one may delete a key or set its expiry; 6 the resource;
 --       7 "multi" for a transaction, "pipeline", or "" for a pipeline that leaves out 8 to 10;
 --       8 a second fence key, or ""; 9 "foreign" if an undeclared key hashes to another slot;
 --       10 the number of those keys, and the keys;
@@ -131,10 +131,10 @@ if not is_ready then
     -- Returns the error that refuses the call because of its keys, if any.
     local function check_keys()
       -- Outside a cluster, a script may use any key.
-      local last = checks_end
-      for number = 1, has_unknown_keys and is_cluster(true) and #ARGV[5] or 0 do
+      local number, last, must_ask = 0, checks_end, has_unknown_keys and is_cluster(true)
+      while must_ask and ARGV[last + 1] do
         local first = last + 2
-        last = last + 1 + ARGV[last + 1]
+        number, last = number + 1, last + 1 + ARGV[last + 1]
         local refusal = ARGV[5]:sub(number, number) == 'k' and check_unknown_keys(first, last)
         if refusal then return refusal end
       end
@@ -284,6 +284,21 @@ if not is_ready then
   end
 end
 
+local has_lasting_data, had_lasting_data
+if ARGV[2] ~= '0' and (expires or ARGV[5]:sub(-1) == '!') then
+  -- Returns true if a key without an expiry has the resource's name, or is the call's and contains it.
+  function has_lasting_data()
+    local name = ARGV[6]
+    if redis_pcall('TTL', name) == -1 then return true end
+    for at = 2, #KEYS + math.max(checks_end - 10, 0) do
+      local key = KEYS[at] or ARGV[10 + at - #KEYS]
+      if key ~= name and key:find(name, 1, true) and redis_pcall('TTL', key) == -1 then return true end
+    end
+    return false
+  end
+  had_lasting_data = not expires and has_lasting_data()
+end
+
 local failed, number, last = {}, 0, checks_end
 while ARGV[last + 1] do
   local first = last + 2
@@ -329,15 +344,10 @@ while ARGV[last + 1] do
 end
 
 -- A `volatile-*` policy evicts only keys that expire, so the fence must not expire while its data does
--- not. A write that leaves no such data gives the fence an expiry again.
-if ARGV[2] ~= '0' and (expires or ARGV[5]:find('[^r]')) then
-  local is_lasting = ARGV[6] ~= '' and redis_pcall('TTL', ARGV[6]) == -1
-  for at = 2, #KEYS do is_lasting = is_lasting or redis_pcall('TTL', KEYS[at]) == -1 end
-  for at = 11, checks_end do is_lasting = is_lasting or redis_pcall('TTL', ARGV[at]) == -1 end
-  if is_lasting == expires then
-    for _, key in ipairs({ KEYS[1], second_key }) do
-      if is_lasting then redis_pcall('SET', key, fence, 'XX') else redis_pcall('SET', key, fence, 'XX', 'EX', ARGV[2]) end
-    end
+-- not. A call that leaves no such data gives the fence an expiry again.
+if has_lasting_data and (expires or had_lasting_data) and has_lasting_data() == expires then
+  for _, key in ipairs({ KEYS[1], second_key }) do
+    if expires then redis_pcall('SET', key, fence, 'XX') else redis_pcall('SET', key, fence, 'XX', 'EX', ARGV[2]) end
   end
 end
 

@@ -8,7 +8,9 @@ use redis::{
 };
 
 use super::commands::{Command, refused};
-use super::effects::{conflicts_with_migration, effect, is_conditional_expire, may_delete};
+use super::effects::{
+    conflicts_with_migration, effect, is_conditional_expire, may_delete, may_end_key,
+};
 use super::fence_key::{FenceKeys, hash_slot};
 use super::signatures::Effect;
 use crate::proto::lease::Fence;
@@ -58,11 +60,10 @@ pub(super) struct ScriptCall<'a> {
     pub(super) ttl_secs: u64,
     fence: Fence,
     fence_keys: FenceKeys,
-    /// The resource's key, or nothing if it is among `keys`.
-    other_data: Vec<u8>,
+    resource: Vec<u8>,
     /// The keys of all commands, as far as they are known.
     keys: BTreeSet<&'a [u8]>,
-    /// The class of each command.
+    /// The class of each command, as the script expects them.
     classes: String,
     /// Whether a migrating slot could refuse a command halfway through the script, for example
     /// because it uses a key that an earlier one has deleted.
@@ -98,18 +99,16 @@ impl<'a> ScriptCall<'a> {
             }
             keys.extend(own);
         }
-        let other_data = if keys.contains(resource) {
-            b""
-        } else {
-            resource
-        };
+        if commands.iter().any(may_end_key) {
+            classes.push('!');
+        }
         Ok(Self {
             commands,
             is_transaction,
             ttl_secs: super::DEFAULT_FENCE_TTL.as_secs(),
             fence,
             fence_keys: FenceKeys::new(resource),
-            other_data: other_data.into(),
+            resource: resource.into(),
             keys,
             classes,
             needs_stable_slot,
@@ -192,7 +191,7 @@ impl<'a> ScriptCall<'a> {
         let mut call = self.without_arguments(form);
         call.arg(self.fence.get()).arg(self.ttl_secs);
         call.arg(scratch).arg(refused_in_migration);
-        call.arg(&self.classes).arg(&self.other_data[..]);
+        call.arg(&self.classes).arg(&self.resource[..]);
         if self.is_transaction || secondary.is_some() || form.hides_keys {
             call.arg(if self.is_transaction {
                 "multi"

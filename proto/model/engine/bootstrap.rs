@@ -18,7 +18,7 @@ use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeStatus, Reply, Request};
 use ringlock_proto::time::Instant;
 
-use crate::engine::cluster::{earlier_view, epoch, home, home_of, member, name};
+use crate::engine::cluster::{earlier_view, home, home_of, member, name, nth_epoch};
 use crate::engine::cow::Shared;
 use crate::engine::faults::{self, ask};
 use crate::engine::properties::{Claim, Seen};
@@ -348,7 +348,7 @@ impl Explored {
 
     fn write(&self, mut view: View) -> Arc<View> {
         if self.scenario.is(Mutant::BootstrapBelow) {
-            view = View::stable(epoch(1), view.topology().clone(), &view.nonces()).unwrap();
+            view = View::stable(nth_epoch(1), view.topology().clone(), &view.nonces()).unwrap();
         }
         let view = Arc::new(view);
         self.library.store_document(&view);
@@ -400,7 +400,7 @@ impl Explored {
             .unwrap_or(&self.first)
             .id()
             .epoch
-            .saturating_sub(epoch(0))
+            .saturating_sub(nth_epoch(0))
             + 2;
         token_clock::time_of(token_clock::ORIGIN) + Duration::from_secs(seconds.into())
     }

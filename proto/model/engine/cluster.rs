@@ -133,7 +133,7 @@ pub(crate) const SECOND_NONCE: &str = "nonce-2";
 
 /// Returns the epoch with this `number`, counted from the start of the token clock. Each has fences of
 /// its own, and the time-based epoch reaches it after that many seconds.
-pub(crate) fn epoch(number: u32) -> u32 {
+pub(crate) fn nth_epoch(number: u32) -> u32 {
     epoch_from_time(token_clock::time_of(token_clock::ORIGIN)) + number
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn given(scenario: &Scenario) -> Vec<Arc<View>> {
     };
     let mut aims = scenario.coordinators.iter().copied().flatten();
     let topology = topology.with_failover(aims.any(|it| matches!(it, Aim::Out(_))));
-    let mut views = vec![View::stable(epoch(1), topology, &nonces).unwrap()];
+    let mut views = vec![View::stable(nth_epoch(1), topology, &nonces).unwrap()];
     let cut = |plan: Plan| Plan {
         nodes: (1, plan.nodes.1),
         ..plan
@@ -160,16 +160,16 @@ pub(crate) fn given(scenario: &Scenario) -> Vec<Arc<View>> {
     };
     views.extend(second.map(|(plan, nonce)| {
         let nonces = plan.nonces(&plan, |_| nonce.into());
-        View::stable(epoch(2), plan.topology(), &nonces).unwrap()
+        View::stable(nth_epoch(2), plan.topology(), &nonces).unwrap()
     }));
     if let Some(next) = &scenario.joint {
         let nonces = plan.nonces(next, |_| FIRST_NONCE.into());
         views.push(
             View::joint(
-                epoch(2),
+                nth_epoch(2),
                 plan.topology(),
                 next.topology(),
-                epoch(2),
+                nth_epoch(2),
                 &nonces,
             )
             .unwrap(),
@@ -207,7 +207,7 @@ pub(crate) fn earlier_view(source: Source) -> View {
     };
     let nonces = plan.nonces(&plan, |_| EARLIER_NONCE.into());
     let topology = plan.topology().named("earlier").with_key_prefix("earlier:");
-    View::stable(epoch(40), topology, &nonces).unwrap()
+    View::stable(nth_epoch(40), topology, &nonces).unwrap()
 }
 
 /// Returns the view from before the second node was retired.
@@ -220,5 +220,5 @@ pub(crate) fn view_of_retired_node() -> View {
 
 pub(crate) fn earlier_view_of(plan: Plan) -> View {
     let nonces = plan.nonces(&plan, |_| faults::RETIRED_NONCE.into());
-    View::stable(epoch(1), plan.topology(), &nonces).unwrap()
+    View::stable(nth_epoch(1), plan.topology(), &nonces).unwrap()
 }

@@ -22,6 +22,7 @@ use crate::engine::bootstrap::latest_document;
 use crate::engine::cluster::earlier_view;
 use crate::engine::cluster::earlier_view_of;
 use crate::engine::cluster::nodes;
+use crate::engine::cluster::nth_epoch;
 use crate::engine::cluster::{Plan, home_of, member, name};
 use crate::engine::faults::{self, ask};
 use crate::engine::properties::Seen;
@@ -333,7 +334,7 @@ impl Explored {
 /// Returns a retired node that serves a view with `plan` and an earlier cluster name.
 fn referral(plan: Plan) -> Observation {
     let view = View::stable(
-        crate::engine::cluster::epoch(1),
+        nth_epoch(1),
         plan.topology().named("earlier"),
         &earlier_view_of(plan).nonces(),
     )

@@ -11,6 +11,7 @@ use ringlock_proto::operation::machine::Step;
 use ringlock_proto::time::Instant;
 use ringlock_ring::NodeIndex;
 
+use crate::engine::cluster::nth_epoch;
 use crate::engine::cluster::{FIRST_NONCE, key, member};
 use crate::engine::cow::Shared;
 use crate::engine::network::{Body, Message};
@@ -105,14 +106,14 @@ pub(crate) fn first(scenario: &Scenario, views: &[&View], home: usize, count: u6
     }
     if let (Some(view), 1..) = (views.last(), count) {
         let token = Token::new(999, None);
-        let other = Key::new("other").unwrap();
+        let (other, slot) = (Key::new("other").unwrap(), view.place(&key()).slot());
         let request = Request::Acquire {
             view: view.id(),
             key: other.clone(),
             token: token.clone(),
             ttl: ttl(1, span(scenario.max_ttl)),
-            slot: view.place(&key()).slot(),
-            floor: count,
+            slot,
+            floor: view.counting(slot).base + count,
             count: 1,
         };
         let _ = table.apply(at(0), &request);
@@ -194,8 +195,8 @@ fn forged(scenario: &Scenario, world: &World, to: usize, request: &Request) -> R
         return request;
     }
     let table = &world.nodes[to];
-    let is_new_here = serves(table, 2);
-    let is_old_somewhere = world.nodes.iter().any(|other| serves(other, 1));
+    let is_new_here = serves(table, nth_epoch(2));
+    let is_old_somewhere = world.nodes.iter().any(|other| serves(other, nth_epoch(1)));
     let is_any_view = scenario.is(Mutant::NoViewCheck)
         || scenario.is(Mutant::MixedViews) && is_new_here && is_old_somewhere;
     let any_token = scenario.is(Mutant::WriteBackAnyToken)

@@ -9,6 +9,7 @@ use ringlock_proto::quorum::VoterSet;
 use ringlock_proto::time::Instant;
 
 use crate::engine::client::{Client, Op, Work};
+use crate::engine::cluster::nth_epoch;
 use crate::engine::fences::Fences;
 use crate::engine::lease::Lease;
 use crate::engine::network::Message;
@@ -76,7 +77,7 @@ impl Client {
                 if grant.wrote_back {
                     context.model.see(Seen::WroteBack);
                 }
-                if op.view.id().epoch > crate::engine::cluster::epoch(1) {
+                if op.view.id().epoch > nth_epoch(1) {
                     context.model.see(Seen::Moved);
                 }
                 if op.view.next().is_some() {

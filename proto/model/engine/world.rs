@@ -14,6 +14,7 @@ use stateright::{Model, Property};
 
 use crate::engine::bootstrap::Starter;
 use crate::engine::client::{Client, is_confirmed_by_votes};
+use crate::engine::cluster::nth_epoch;
 use crate::engine::cluster::{Library, given, home, key};
 use crate::engine::coordinator::{Coordinator, Order};
 use crate::engine::cow::Shared;
@@ -302,10 +303,9 @@ impl Explored {
         let aims = self.scenario.coordinators.iter().copied().flatten();
         let mut goals = aims.filter_map(|aim| match aim {
             Aim::Reach(_, to) => Some(to.topology() == *view.topology()),
-            Aim::Out(nodes) => Some(
-                view.id().epoch > crate::engine::cluster::epoch(1)
-                    && view.out().len() == nodes.len(),
-            ),
+            Aim::Out(nodes) => {
+                Some(view.id().epoch > nth_epoch(1) && view.out().len() == nodes.len())
+            }
             Aim::Keep | Aim::KeepRetired | Aim::Abort | Aim::Outdate => None,
         });
         view.next().is_none() && goals.next_back() == Some(true)
@@ -399,7 +399,7 @@ impl Explored {
     /// The faults that can hit the nodes.
     fn node_faults(&self, world: &World, acts: &mut Vec<Act>) {
         let scenario = &self.scenario;
-        let initial_epoch = if scenario.joint.is_some() { 2 } else { 1 };
+        let initial_epoch = nth_epoch(if scenario.joint.is_some() { 2 } else { 1 });
         for (to, table) in world.nodes.iter().enumerate() {
             let is_losable = scenario.losable.contains(&to);
             let has_entry = table.live(at(world.tick)).next().is_some();
@@ -437,7 +437,8 @@ impl Explored {
                     acts.push(Act::Lose(to, Entries::Gone));
                 }
                 Some(Loss::Failback)
-                    if world.losses == 0 && faults::serves(table, 1) || world.may_fail_back() =>
+                    if world.losses == 0 && faults::serves(table, nth_epoch(1))
+                        || world.may_fail_back() =>
                 {
                     acts.push(Act::Lose(to, Entries::Gone));
                 }
@@ -474,7 +475,7 @@ impl Explored {
                     .is_some_and(|since| world.tick >= since + scenario.wait()),
             };
             let is_cut_off = matches!(scenario.change, Change::Force { .. }) && to == 0;
-            if is_due && !is_cut_off && !faults::serves(table, 2) {
+            if is_due && !is_cut_off && !faults::serves(table, nth_epoch(2)) {
                 acts.push(Act::Adopt(to));
             }
         }

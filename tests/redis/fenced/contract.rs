@@ -290,7 +290,7 @@ fn a_fence_key_expires_only_while_all_of_its_data_does() {
         let mut data = server.client();
         // The second name has two fence keys, and a transaction takes the script's longer path.
         for (name, fence_key, is_atomic) in [
-            ("a", "{a}!f", false),
+            ("x", "{x}!f", false),
             ("b}", "{b}}!f", false),
             ("c", "{c}!f", true),
         ] {
@@ -302,9 +302,12 @@ fn a_fence_key_expires_only_while_all_of_its_data_does() {
                 ("EXPIRE NAME 100", true),
                 ("PERSIST NAME", false),
                 ("DEL NAME", true),
-                ("RPUSH log 1", false),
+                ("INCR shared-7", true),
+                ("RPUSH NAME:log 1", false),
+                ("SET NAME:tmp 1 EX 100", false),
+                ("DEL NAME:tmp", false),
                 ("GET NAME", false),
-                ("LPOP log", true),
+                ("LPOP NAME:log", true),
             ] {
                 let mut call = pipe();
                 if is_atomic {

@@ -153,7 +153,8 @@ impl<'a> ConnectionReader<'a> {
         if reader.dialect.is_monitored() {
             reader.read_clock(asked_at, time);
         }
-        pipeline.server_clock.set_wall_clock(asked_at, time);
+        // T4: counted from now, the reading is never ahead of the server's clock, however slow its reply.
+        pipeline.server_clock.set_wall_clock(clock::now(), time);
         // C9: a durable server would serve at once without a seal, so it does with one.
         let watched_since = reader.clock_monitor.watched_since();
         pipeline.server_clock.set_watched_since(

@@ -19,14 +19,14 @@ pub(crate) struct ServerClock {
 }
 
 impl ServerClock {
-    /// Records that the server's wall clock showed `time` at the local time `at`.
+    /// Records that the server's wall clock had reached `time` by the local time `at`.
     pub(crate) fn set_wall_clock(&self, at: Instant, time: Duration) {
         let origin = time.saturating_sub(Duration::from_nanos(at.as_nanos()));
         let nanos = u64::try_from(origin.as_nanos()).unwrap_or(u64::MAX);
         self.wall_origin.store(nanos, Ordering::Relaxed);
     }
 
-    /// Returns the server's wall clock, accurate to a round trip, once it has been read.
+    /// Returns the server's wall clock, which lags by at most a handshake, once it has been read.
     pub(crate) fn wall_clock(&self) -> Option<Duration> {
         match self.wall_origin.load(Ordering::Relaxed) {
             0 => None,
