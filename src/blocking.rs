@@ -19,7 +19,7 @@
 //! ```
 //!
 //! A blocking closure cannot be stopped, so `scope` and `run` let it finish after the lease is lost.
-//! Check [`Guard::loss`] between the steps of long work, and fence its writes.
+//! Check [`loss`](crate::Guard::loss) between the steps of long work, and fence its writes.
 //!
 //! # In programs with async code
 //!
