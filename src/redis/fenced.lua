@@ -292,7 +292,10 @@ if ARGV[2] ~= '0' and (expires or ARGV[5]:sub(-1) == '!') then
     if redis_pcall('TTL', name) == -1 then return true end
     for at = 2, #KEYS + math.max(checks_end - 10, 0) do
       local key = KEYS[at] or ARGV[10 + at - #KEYS]
-      if key ~= name and key:find(name, 1, true) and redis_pcall('TTL', key) == -1 then return true end
+      local from, to = key:find(name, 1, true)
+      -- `job:70` is no key of `job:7`.
+      local is_own = from and key ~= name and not (key:sub(from - 1, from - 1) .. key:sub(to + 1, to + 1)):find('%w')
+      if is_own and redis_pcall('TTL', key) == -1 then return true end
     end
     return false
   end

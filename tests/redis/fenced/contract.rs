@@ -303,6 +303,7 @@ fn a_fence_key_expires_only_while_all_of_its_data_does() {
                 ("PERSIST NAME", false),
                 ("DEL NAME", true),
                 ("INCR shared-7", true),
+                ("INCR NAME0", true),
                 ("RPUSH NAME:log 1", false),
                 ("SET NAME:tmp 1 EX 100", false),
                 ("DEL NAME:tmp", false),
