@@ -36,9 +36,9 @@ impl Acquire {
     /// the first contacts the nodes. All have the first reader's fencing token, expiry and label.
     /// The lease is released when the last reader finishes.
     ///
-    /// Without `grace` or `at_least`, it lasts 25% longer than the requested TTL, up to `max_ttl`. If it
-    /// is lost, all of those readers lose it, and one that joins it can reach `max_hold` up to a
-    /// sixteenth early. Other Redlock clients cannot acquire a key that readers hold.
+    /// It lasts 25% longer than the requested TTL, up to `max_ttl`. If it is lost, all of those
+    /// readers lose it, and one that joins it can reach `max_hold` up to a sixteenth early. Other
+    /// Redlock clients cannot acquire a key that readers hold.
     ///
     /// An [adopted](crate::Router::adopt) lease ignores this setting, and is exclusive until
     /// [`Guard::downgrade`].
