@@ -942,7 +942,6 @@ mod tests {
         }
     }
 
-    /// Routers of earlier versions read what they can serve, and nothing else.
     #[test]
     fn a_view_of_format_5_stores_a_valid_range() {
         let names = ["a", "b", "c"];
@@ -974,6 +973,7 @@ mod tests {
         }
     }
 
+    /// Routers of earlier versions read what they can serve, and nothing else.
     #[test]
     fn a_document_has_the_oldest_format_that_can_express_it() {
         let names = ["a", "b", "c"];
