@@ -161,6 +161,11 @@ pub struct RouterConfig {
     /// guide's section on [automatic failover](crate::guide::operations#automatic-failover).
     #[serde(skip_serializing_if = "is_default")]
     pub failover: bool,
+    /// The operator's guarantee that no replica is promoted while its primary may still run. A primary
+    /// then goes on granting locks when its replica falls silent. Set it in every process; see the
+    /// guide's section on [promotion](crate::guide::deployment#replica-promotion).
+    #[serde(skip_serializing_if = "is_default")]
+    pub manual_promotion: bool,
     /// How long a node with pending lock requests may go without replying. Must be between 1 ms and
     /// half of `ttl`, and is also capped at half of each lease's own TTL. The default is 5% of the
     /// lease's TTL, clamped to between 50 ms and 1 s.
@@ -216,6 +221,7 @@ impl Default for RouterConfig {
             retain: Duration::ZERO,
             shared_leases: false,
             failover: false,
+            manual_promotion: false,
             node_timeout: None,
             connect_timeout: Duration::from_secs(5),
             key_prefix: DEFAULT_KEY_PREFIX.into(),
@@ -584,6 +590,7 @@ setters! {
         max_local_handoffs: u32 = max_local_handoffs;
         shared_leases: bool = shared_leases;
         failover: bool = failover;
+        manual_promotion: bool = manual_promotion;
         node_timeout: Duration = Some(node_timeout);
         connect_timeout: Duration = connect_timeout;
         key_prefix: impl Into<String> = key_prefix.into();

@@ -16,6 +16,7 @@ use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::Reached;
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::membership::member_check::ExpectedMember;
+use crate::proto::membership::proof::Doubt;
 use crate::proto::node::lossy::Lossy;
 pub use crate::proto::node::message::{Answer, Reply, Request};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeState};
@@ -150,6 +151,25 @@ pub trait Node: fmt::Debug + Send + Sync {
     /// Sets the member that connections must lead to, and replaces one that may not.
     #[doc(hidden)]
     fn set_expected_member(&self, _member: &ExpectedMember) {}
+
+    /// Returns the latest time at which the server that has answered a request from `sent_at` was provably
+    /// still the node's primary (Y1).
+    #[doc(hidden)]
+    fn proven_at(&self, _sent_at: Instant) -> Instant {
+        Instant::MAX
+    }
+
+    /// Returns why the server has no recent proof.
+    #[doc(hidden)]
+    fn doubt(&self) -> Option<Doubt> {
+        None
+    }
+
+    /// Gives up the server's silent replicas, which an operator says were not promoted (Y8).
+    #[doc(hidden)]
+    fn dismiss_silent_replicas(&self) -> BoxFuture<'_, Result<(), NodeError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 
     /// Returns true if the node's server evicts locks when its memory is full.
     #[doc(hidden)]

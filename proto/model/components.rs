@@ -9,6 +9,7 @@ pub(crate) mod fence_ranges;
 pub(crate) mod large_calls;
 pub(crate) mod late_waiters;
 pub(crate) mod permits;
+pub(crate) mod proofs;
 pub(crate) mod sealers;
 pub(crate) mod shared_checks;
 pub(crate) mod shared_probes;

@@ -484,6 +484,27 @@ mod address_checks {
     }
 }
 
+/// Mutants of the proof that a server is still the primary.
+mod proofs {
+    use crate::components::proofs::*;
+
+    each_is_caught! { Mutant;
+        without_a_proof: NoProof in SENTINEL_PARTITION,
+        without_a_limit_on_the_lease: NoLeaseLimit in SENTINEL_PARTITION,
+        with_the_lag_as_a_proof: LagProves in FROZEN_PRIMARY,
+        without_a_stored_number_of_replicas: ReplicasNotStored in SECOND_REPLICA,
+        without_a_stored_silence: SilenceNotStored in ADDRESS_PARTITION,
+        with_a_silence_ignored: SilenceIgnored in ADDRESS_PARTITION,
+        with_a_replica_that_has_reattached: SyncsIgnored in SENTINEL_FAILBACK,
+        with_fewer_replicas_at_once: FewerAtOnce in ADDRESS_MOVES,
+        with_one_sentinel: OneSentinel in SENTINEL_PARTITION,
+        with_sentinels_of_two_epochs: MixedEpochs in SENTINEL_FAILBACK,
+        with_a_quarantine_by_half: HalfQuarantines in EVEN_SENTINELS,
+        with_a_higher_epoch_ignored: EpochIgnored in SENTINEL_FAILBACK,
+        with_a_return_without_a_wait: ReturnsWithoutWait in ADDRESS_FAILBACK,
+    }
+}
+
 /// Mutants of identity checks that clients share.
 mod shared_checks {
     use crate::components::shared_checks::{Mutant, SHARED_CHECK, is_caught};

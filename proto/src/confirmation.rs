@@ -1,5 +1,6 @@
 //! Tracks when each node last confirmed a view. A reply under exactly this view confirms it as of
-//! the time at which the request was sent.
+//! the time at which the request was sent, or of its server's latest
+//! [proof](crate::membership::proof) if that is earlier (Y1).
 //!
 //! Granting or extending a lease requires confirmations from at least half of the nodes within
 //! `view_lease` (G6). Any half intersects every majority, so no majority had adopted another view
@@ -44,6 +45,8 @@ impl Probe {
 pub struct Confirmations {
     /// Send time of the newest request that each node answered under the view.
     seen_at: Box<[AtomicU64]>,
+    /// The latest proof of each node's server at that answer.
+    proven_at: Box<[AtomicU64]>,
     /// The last result of [`Self::confirmed_at`], a lower bound of the next. It
     /// saves a computation and changes no decision.
     confirmed_at: AtomicU64,
@@ -54,35 +57,58 @@ impl Confirmations {
     pub fn new(nodes: usize) -> Self {
         Self {
             seen_at: (0..nodes).map(|_| AtomicU64::new(0)).collect(),
+            proven_at: (0..nodes).map(|_| AtomicU64::new(u64::MAX)).collect(),
             confirmed_at: AtomicU64::new(0),
         }
     }
 
-    /// Records that `node` replied, under exactly this view, to a request sent at `sent_at`.
+    /// Records that `node` replied, under exactly this view, to a request sent at `sent_at`. `proof`
+    /// returns the latest proof of the server that replied, or [`Instant::MAX`] if it needs none.
     #[inline]
-    pub fn record(&self, node: NodeIndex, sent_at: Instant) {
+    pub fn record(&self, node: NodeIndex, sent_at: Instant, proof: impl FnOnce() -> Instant) {
         if sent_at > self.seen_at(node) + MIN_UPDATE_INTERVAL {
-            self.seen_at[node.get()].fetch_max(sent_at.as_nanos(), Ordering::Relaxed);
+            self.proven_at[node.get()].store(proof().as_nanos(), Ordering::Relaxed);
+            // Whoever reads this time must also read its proof.
+            self.seen_at[node.get()].fetch_max(sent_at.as_nanos(), Ordering::Release);
         }
+    }
+
+    /// Returns the time as of which the replies of `node` confirm the view.
+    fn confirms_as_of(&self, node: NodeIndex) -> Instant {
+        self.seen_at(node).min(self.proven_at(node))
+    }
+
+    /// Returns the proof that the server of `node` had at its latest reply.
+    #[inline]
+    pub fn proven_at(&self, node: NodeIndex) -> Instant {
+        Instant::from_nanos(self.proven_at[node.get()].load(Ordering::Relaxed))
     }
 
     /// Returns the latest instant at which half of the nodes are known to have served `view`. It is
     /// computed again only if the last result is before `good_enough`.
     #[inline]
-    fn confirmed_at(&self, view: &View, good_enough: Instant) -> Instant {
+    pub fn confirmed_at(&self, view: &View, good_enough: Instant) -> Instant {
         let known = Instant::from_nanos(self.confirmed_at.load(Ordering::Relaxed));
         if known >= good_enough {
             return known;
         }
-        let confirmed = view.confirmed_at(|node| self.seen_at(node).as_nanos());
+        let confirmed = view.confirmed_at(|node| self.confirms_as_of(node).as_nanos());
         self.confirmed_at.fetch_max(confirmed, Ordering::Relaxed);
         Instant::from_nanos(confirmed)
     }
 
     /// Returns the confirmation time for an operation that started at `t0`. A cached time is used
     /// if it satisfies G6, because a later one would not change the outcome.
+    ///
+    /// A single node confirms the view by its reply to the operation, so only its proof matters. That must
+    /// leave room for a lease (Y2).
     #[inline]
     pub fn for_operation(&self, view: &View, t0: Instant) -> Instant {
+        if view.len() == 1 {
+            let proof = self.proven_at(NodeIndex::new(0));
+            let has_room = proof == Instant::MAX || t0 < proof + view.max_ttl() / 2;
+            return if has_room { proof } else { Instant::default() };
+        }
         self.confirmed_at(view, t0 - view.view_lease() + Duration::from_nanos(1))
     }
 
@@ -123,32 +149,35 @@ impl Confirmations {
         }
     }
 
-    /// Returns the nodes outside `placement` that have not replied since `fresh_since`.
+    /// Returns the nodes outside `placement` that have not confirmed the view since `fresh_since`.
     #[cold]
     fn unseen_since(&self, fresh_since: Instant, placement: &Placement) -> Vec<NodeIndex> {
         let nodes = (0..self.seen_at.len()).map(|node| NodeIndex::new(node as u16));
         nodes
-            .filter(|&node| placement.voter(node).is_none() && self.seen_at(node) < fresh_since)
+            .filter(|&node| placement.voter(node).is_none())
+            .filter(|&node| self.confirms_as_of(node) < fresh_since)
             .collect()
     }
 
-    /// Returns when `node` last confirmed the view, or the clock's origin if it never did.
+    /// Returns when `node` last replied under the view, or the clock's origin if it never did.
     #[inline]
     pub fn seen_at(&self, node: NodeIndex) -> Instant {
-        Instant::from_nanos(self.seen_at[node.get()].load(Ordering::Relaxed))
+        Instant::from_nanos(self.seen_at[node.get()].load(Ordering::Acquire))
     }
 
     fn times(&self) -> impl Iterator<Item = u64> + '_ {
-        let times = self.seen_at.iter();
+        let times = self.seen_at.iter().chain(&self.proven_at);
         times.map(|at| at.load(Ordering::Relaxed))
     }
 }
 
 impl Clone for Confirmations {
     fn clone(&self) -> Self {
+        let copy = |at: &AtomicU64| AtomicU64::new(at.load(Ordering::Relaxed));
         Self {
-            seen_at: self.times().map(AtomicU64::new).collect(),
-            confirmed_at: AtomicU64::new(self.confirmed_at.load(Ordering::Relaxed)),
+            seen_at: self.seen_at.iter().map(copy).collect(),
+            proven_at: self.proven_at.iter().map(copy).collect(),
+            confirmed_at: copy(&self.confirmed_at),
         }
     }
 }
@@ -196,17 +225,17 @@ mod tests {
         let (view, seen) = (view(), Confirmations::new(5));
         let ms = Duration::from_millis;
         for (index, later) in [(0, 30), (1, 10)] {
-            seen.record(node(index), T0 + ms(later));
+            seen.record(node(index), T0 + ms(later), || Instant::MAX);
         }
         assert_eq!(seen.confirmed_at(&view, T0), Instant::default());
-        seen.record(node(4), T0 + ms(20));
+        seen.record(node(4), T0 + ms(20), || Instant::MAX);
         assert_eq!(seen.confirmed_at(&view, T0), T0 + ms(10));
         // An earlier result is enough.
-        seen.record(node(2), T0 + ms(40));
+        seen.record(node(2), T0 + ms(40), || Instant::MAX);
         assert_eq!(seen.confirmed_at(&view, T0), T0 + ms(10));
         assert_eq!(seen.confirmed_at(&view, T0 + ms(11)), T0 + ms(20));
         assert!(!seen.has_all(T0));
-        seen.record(node(3), T0);
+        seen.record(node(3), T0, || Instant::MAX);
         assert!(seen.has_all(T0));
     }
 
@@ -220,23 +249,36 @@ mod tests {
         let outside: Vec<NodeIndex> = outside.collect();
         assert_eq!(outside.len(), 2);
         assert_eq!(seen.probes(&view, &placement, T0), outside);
-        (0..5).for_each(|index| seen.record(node(index), T0));
+        (0..5).for_each(|index| seen.record(node(index), T0, || Instant::MAX));
         let half = T0 + view.view_lease() / 2;
         assert_eq!(seen.probes(&view, &placement, half), []);
         let later = half + MIN_UPDATE_INTERVAL;
         assert_eq!(seen.probes(&view, &placement, later), outside);
-        seen.record(outside[0], later);
+        seen.record(outside[0], later, || Instant::MAX);
         assert_eq!(seen.probes(&view, &placement, later), outside[1..]);
+    }
+
+    #[test]
+    fn a_reply_confirms_only_as_of_its_servers_proof() {
+        let (view, seen) = (view(), Confirmations::new(5));
+        let placement = view.place(&Key::new("k").unwrap());
+        let (later, latest) = (T0 + view.view_lease(), T0 + 2 * view.view_lease());
+        (0..5).for_each(|index| seen.record(node(index), later, || T0));
+        assert_eq!(seen.for_operation(&view, later), T0);
+        assert!(seen.has_all(later));
+        assert_eq!(seen.probes(&view, &placement, later).len(), 2);
+        (0..3).for_each(|index| seen.record(node(index), latest, || Instant::MAX));
+        assert_eq!(seen.for_operation(&view, later), latest);
     }
 
     #[test]
     fn cached_results_do_not_affect_equality() {
         let (view, seen) = (view(), Confirmations::new(5));
-        (0..5).for_each(|index| seen.record(node(index), T0));
+        (0..5).for_each(|index| seen.record(node(index), T0, || Instant::MAX));
         let other = seen.clone();
         let _ = seen.confirmed_at(&view, T0);
         assert_eq!(seen, other);
-        other.record(node(0), T0 + 2 * MIN_UPDATE_INTERVAL);
+        other.record(node(0), T0 + 2 * MIN_UPDATE_INTERVAL, || Instant::MAX);
         assert_ne!(seen, other);
     }
 }

@@ -9,6 +9,7 @@ use ringlock_ring::NodeIndex;
 use crate::lease::{Holder, Loss};
 use crate::lease_record::position::ViewHandle;
 use crate::lease_record::state::{Ending, LeaseState};
+use crate::membership::servers::proof::lease_limit;
 use crate::node::message::{Answer, NodeError, NodeErrorKind, Reply, Request};
 use crate::operation::known::Known;
 use crate::operation::machine::{Effects, Event, Machine, Step};
@@ -122,6 +123,9 @@ impl Driver {
             _ => {}
         }
         let mut effects = self.machine.on(moment.now, moment.confirmed_at, event);
+        if let Some(outcome) = &mut effects.outcome {
+            outcome.end_by(lease_limit(moment.at.view(), moment.confirmed_at));
+        }
         self.outbox.add(&mut effects);
         if lease.ended() == Some(Loss::HandedOver) {
             // H1: after a handover, only the adopting process may create entries.

@@ -16,4 +16,4 @@ pub use planned_restart::{seal, seal_gate, settling};
 pub use recovery::{
     bootstrap, decision, foreign_views, loss_waits, missed_change, quarantine_record,
 };
-pub use servers::{address_check, former_primary, identity, member_check, placeholder};
+pub use servers::{address_check, former_primary, identity, member_check, placeholder, proof};

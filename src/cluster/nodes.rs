@@ -61,7 +61,7 @@ pub(crate) struct ViewNodes {
     handles: Vec<NodeHandle>,
     /// When the router switched to this view.
     pub(crate) created_at: Instant,
-    pub(crate) confirmations: Confirmations,
+    pub(crate) confirmations: Arc<Confirmations>,
     /// Concurrent operations share one STATUS probe per node (G3). Otherwise a backlog would
     /// multiply its own load.
     probes: Vec<LatestProbe>,
@@ -91,18 +91,20 @@ impl ViewNodes {
         refresh: Arc<RefreshSignal>,
     ) -> Self {
         let longest_ttl = view.longest_ttl();
+        let confirmations = Arc::new(Confirmations::new(handles.len()));
         for (handle, node) in handles.iter().zip(view.indices()) {
-            handle.node.set_expected_member(&ExpectedMember {
-                view: Arc::clone(&view),
-                node,
-            });
             handle.meter.set_out(view.out().contains(&*handle.name));
             handle.node.set_longest_ttl(longest_ttl);
             handle.node.set_on_data_loss(view.on_data_loss());
+            handle.node.set_expected_member(&ExpectedMember {
+                view: Arc::clone(&view),
+                node,
+                confirmations: Arc::clone(&confirmations),
+            });
         }
         Self {
             view,
-            confirmations: Confirmations::new(handles.len()),
+            confirmations,
             probes: handles.iter().map(|_| Mutex::default()).collect(),
             handles,
             created_at: clock::now(),
@@ -235,6 +237,13 @@ impl ViewNodes {
         }))
     }
 
+    /// Records that `node` has answered a request from `sent_at` under this view.
+    #[inline]
+    pub(crate) fn confirm(&self, node: NodeIndex, sent_at: Instant) {
+        let proof = || self.handle(node).node.proven_at(sent_at);
+        self.confirmations.record(node, sent_at, proof);
+    }
+
     /// Updates the view confirmations and metrics from a reply of `from`, and wakes the reconciler
     /// if needed. `t0` is the start of the operation, and `took` the round-trip time, if known.
     pub(crate) fn on_reply(
@@ -246,7 +255,7 @@ impl ViewNodes {
     ) {
         let own = self.view.id();
         if confirms_view(answer, own) {
-            self.confirmations.record(from, t0);
+            self.confirm(from, t0);
         }
         match answer {
             Ok(Reply::Stale(serving))
@@ -395,7 +404,7 @@ impl ViewNodes {
     }
 
     /// Returns why the view is not confirmed. An attempt records no refusal for a member outside the
-    /// key's replicas, so the members that await readmission are added.
+    /// key's replicas, so the members that await readmission or lack a proof are added.
     pub(crate) fn unconfirmed_causes(
         &self,
         mut refusals: Vec<(NodeIndex, Refusal)>,
@@ -403,6 +412,14 @@ impl ViewNodes {
         for Returning { node, .. } in self.returning.lock().iter() {
             if refusals.iter().all(|(other, _)| other != node) {
                 refusals.push((*node, Refusal::from_answer(Ok(Reply::Stale(None)))));
+            }
+        }
+        for (handle, node) in self.handles.iter().zip(self.view.indices()) {
+            if let Some(doubt) = handle.node.doubt()
+                && refusals.iter().all(|(other, _)| *other != node)
+            {
+                let error = NodeError::new(NodeErrorKind::NotReady, doubt.describe(&handle.name));
+                refusals.push((node, Refusal::Failed(error)));
             }
         }
         self.causes(refusals)

@@ -15,10 +15,11 @@ use crate::proto::membership::topology::Topology;
 const SHARED_LEASES: &str = "shared_leases";
 
 /// The settings that a URL can have, besides the [`TIMES`].
-const SETTINGS: [&str; 6] = [
+const SETTINGS: [&str; 7] = [
     "init",
     "replicas",
     "failover",
+    "manual_promotion",
     "key_prefix",
     "on_data_loss",
     SHARED_LEASES,
@@ -116,7 +117,7 @@ impl UrlSettings {
             .map_err(|error| invalid(error.to_string()))?;
         let value = match (name, text.parse::<u64>(), text.parse::<bool>()) {
             ("replicas", Ok(number), _) => Value::from(number),
-            ("failover" | SHARED_LEASES, _, Ok(is_on)) => Value::from(is_on),
+            ("failover" | "manual_promotion" | SHARED_LEASES, _, Ok(is_on)) => Value::from(is_on),
             _ => Value::from(text),
         };
         let parsed = |value| parse(&BTreeMap::from([(name.into(), value)]));

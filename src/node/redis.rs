@@ -37,6 +37,7 @@ use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::{MIN_CHECK_INTERVAL, Reached};
 use crate::proto::membership::member_check::ExpectedMember;
+use crate::proto::membership::proof::Doubt;
 use crate::proto::node::lossy::Lossy;
 use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
@@ -239,7 +240,38 @@ impl Node for RedisNode {
         self.tracker.hear_recalls(owner, sink)
     }
 
+    fn proven_at(&self, sent_at: Instant) -> Instant {
+        if self.pipeline.evictions.are_ignored() {
+            return Instant::MAX;
+        }
+        self.pipeline.proof.proven_at(sent_at)
+    }
+
+    fn doubt(&self) -> Option<Doubt> {
+        self.pipeline.proof.doubt.lock().clone()
+    }
+
+    fn dismiss_silent_replicas(&self) -> BoxFuture<'_, Result<(), NodeError>> {
+        Box::pin(async {
+            let attempt = self.query_attempt();
+            let setting = self.pipeline.evictions.on_data_loss();
+            let dismissed = attempt.limit(async {
+                let connection =
+                    handshake::connect(&self.address, &self.options, setting, &attempt).await?;
+                let mut exchange = Exchange::resume(connection.stream, &self.address);
+                if let Some(mut check) = connection.replication
+                    && let Some(update) = check.run(&mut exchange, None).await?.dismiss()
+                {
+                    check.run(&mut exchange, Some(&update)).await?;
+                }
+                Ok(())
+            });
+            (dismissed.await).unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))
+        })
+    }
+
     fn set_expected_member(&self, member: &ExpectedMember) {
+        self.pipeline.proof.set_member(member);
         let must_replace = self.pipeline.member_check.lock().expect(member.clone());
         if must_replace {
             self.pipeline.replace_connection(Instant::MAX);

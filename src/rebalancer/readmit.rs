@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Phase, Progress, RebalanceError, Rebalancer, Report};
+use super::{Obstacle, Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::control::timers;
@@ -23,6 +23,9 @@ impl Rebalancer {
     /// reachable member does. A member that becomes unreachable during its quarantine gets the blocked
     /// timeout to return. `progress` reports the remaining time. With automatic failover, the call also
     /// waits until the keys of those members are back.
+    ///
+    /// A node that is named in `nodes` also gives up a [silent replica](crate::guide::deployment#replica-promotion).
+    /// Name it only if no other server has become its primary.
     ///
     /// In quorum mode, the call waits another `max_ttl` if a member is readmitted during the call,
     /// but not for one that was readmitted earlier. By then keep-alive has restored held leases on
@@ -48,6 +51,14 @@ impl Rebalancer {
         let is_unknown = |name: &&String| view_nodes.view.index_of(name).is_none();
         if let Some(name) = nodes.iter().find(is_unknown) {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
+        }
+        // Y8: naming a node is the operator's word that its silent replica was not promoted.
+        let named = view_nodes.handles().iter();
+        for handle in named.filter(|it| nodes.contains(&*it.name) && it.node.doubt().is_some()) {
+            if handle.node.dismiss_silent_replicas().await.is_err() {
+                let nodes = vec![(handle.name.to_string(), Obstacle::Silent)];
+                return Err(RebalanceError::Blocked { nodes });
+            }
         }
         if view_nodes.view.topology().failover() && !nodes.is_empty() {
             // K6: the operator vouches for these nodes, so their failures no longer delay their return.

@@ -139,6 +139,18 @@ pub(crate) fn not_durable(address: &dyn fmt::Display, reason: &str) {
     emit!(WARN, NODE, event = "not_durable", address = %Plain(address), reason, "the server is not durable: its data is treated as lost");
 }
 
+/// A node's server cannot prove that it is still the primary.
+#[cfg(feature = "redis")]
+pub(crate) fn unproven(node: &str, reason: &str) {
+    emit!(WARN, NODE, event = "unproven", node = %Plain(node), reason = %Plain(reason), "the server cannot prove that it is still the primary, and soon stops confirming the view");
+}
+
+/// A node's server is the primary again, after another one may have been.
+#[cfg(feature = "redis")]
+pub(crate) fn primary_returned(node: &str) {
+    emit!(WARN, NODE, event = "primary_returned", node = %Plain(node), "another server may have been the primary for a while: the node's data is treated as lost");
+}
+
 /// A server's wall clock was stepped forward.
 #[cfg(feature = "redis")]
 pub(crate) fn clock_stepped(address: &dyn fmt::Display, step: Duration, bench: Duration) {

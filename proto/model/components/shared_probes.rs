@@ -1,6 +1,7 @@
 //! Operations that share a STATUS probe (G3), while the probed node moves on to another view.
 
 use ringlock_proto::confirmation::{Confirmations, Probe};
+use ringlock_proto::time::Instant;
 use ringlock_ring::NodeIndex;
 use stateright::{Checker, Model, Property};
 
@@ -111,7 +112,8 @@ impl Model for Scenario {
                 } else {
                     sent
                 };
-                next.confirmations.record(NODE, at(counted));
+                next.confirmations
+                    .record(NODE, at(counted), || Instant::MAX);
                 (next.probe, next.has_reply) = (None, false);
             }
             _ => return None,

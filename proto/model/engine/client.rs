@@ -128,7 +128,7 @@ impl Client {
     /// Records that every member has answered under the client's view at tick 0.
     pub(crate) fn confirm_view(&mut self) {
         for node in self.view.acceptors() {
-            self.confirmations.record(node, at(0));
+            self.confirmations.record(node, at(0), || Instant::MAX);
         }
     }
 
@@ -233,7 +233,7 @@ impl Client {
                     let confirmations = op.confirmations.as_ref();
                     confirmations
                         .unwrap_or(&self.confirmations)
-                        .record(node, at(op.t0));
+                        .record(node, at(op.t0), || Instant::MAX);
                 }
                 if context.model.scenario.is(Mutant::DoubleVote)
                     && matches!(reply, Reply::Granted { .. })
@@ -363,11 +363,8 @@ impl Client {
     }
 
     pub(crate) fn confirmed_at(&self, context: &Context<'_>, op: &Op) -> Instant {
-        if context.model.scenario.is(Mutant::NoConfirmation) {
-            return context.now();
-        }
-        if op.unconfirmed().is_none() {
-            return at(op.t0);
+        if context.model.scenario.is(Mutant::NoConfirmation) || op.unconfirmed().is_none() {
+            return Instant::MAX;
         }
         let confirmations = op.confirmations.as_ref().unwrap_or(&self.confirmations);
         if context.model.scenario.is(Mutant::FewConfirm) {

@@ -5,3 +5,4 @@ pub mod former_primary;
 pub mod identity;
 pub mod member_check;
 pub mod placeholder;
+pub mod proof;

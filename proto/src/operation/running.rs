@@ -31,6 +31,22 @@ pub enum Outcome {
     Extend(ExtendOutcome),
 }
 
+impl Outcome {
+    /// Shortens a successful operation's lease so that it ends by `limit`.
+    #[inline]
+    pub(crate) fn end_by(&mut self, limit: Instant) {
+        if let Self::Attempt(Ok(Grant { valid_until, .. }))
+        | Self::Permits(Ok(PermitGrant {
+            grant: Grant { valid_until, .. },
+            ..
+        }))
+        | Self::Extend(ExtendOutcome::Extended(valid_until)) = self
+        {
+            *valid_until = limit.min(*valid_until);
+        }
+    }
+}
+
 /// Evaluates `$act` with `$machine` bound to the state machine inside `$running`.
 macro_rules! machine {
     ($running:expr, $machine:ident => $act:expr) => {

@@ -335,7 +335,9 @@ impl Client {
             && serving == Some(view_nodes.view.id())
             && let Some(member) = view_nodes.member(node)
         {
-            view_nodes.confirmations.record(member, sent_at);
+            view_nodes
+                .confirmations
+                .record(member, sent_at, || Instant::MAX);
         }
         self.heard_stale(core, node, serving);
     }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Facts, Inspector, Server};
 use ringlock::proto::membership::decision::{Document, Observation};
+use ringlock::proto::membership::proof::Doubt;
 use ringlock::proto::membership::seal::is_sealed;
 use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
@@ -231,7 +232,12 @@ async fn read_state(mut inspector: Inspector<'_>) -> Result<Inspection<'_>, Node
         Document::View(view) if view.topology().failover() => inspector.timers(&status).await?,
         _ => Ages::new(),
     };
+    let doubt = match status.served() {
+        Some(_) => inspector.doubt(&facts).await?,
+        None => None,
+    };
     Ok(Inspection {
+        doubt,
         inspector,
         facts,
         status,
@@ -317,6 +323,8 @@ pub(crate) struct Inspection<'a> {
     served_for: Option<Duration>,
     /// How long the node has been quarantined or sealed.
     quarantined_for: Option<Duration>,
+    /// Why routers cannot prove that the server is still the primary.
+    pub(crate) doubt: Option<Doubt>,
     /// Why the server accepts no writes at the moment.
     refusal: Option<NodeError>,
     /// Why the user may not lock a key with the prefix.

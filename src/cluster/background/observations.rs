@@ -41,7 +41,7 @@ pub(crate) fn record(
     }
     for ((handle, status), node) in handles.iter().zip(snapshot.statuses()).zip(0..) {
         if status.as_ref().and_then(|status| status.served()) == Some(view.id()) {
-            (view_nodes.confirmations).record(NodeIndex::new(node), snapshot.asked_at);
+            view_nodes.confirm(NodeIndex::new(node), snapshot.asked_at);
         }
         handle.meter.on_status(status.as_ref(), view.id());
     }

@@ -22,9 +22,10 @@ use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::Reached;
 use crate::proto::membership::identity::{
     AliasEvidence, are_from_one_server, differing_databases, identifies, is_listed,
-    leads_to_former_primary, names_sentinels, rejects_alias,
+    names_sentinels, rejects_alias,
 };
 use crate::proto::membership::member_check::ExpectedMember;
+use crate::proto::membership::proof::Doubt;
 use crate::proto::membership::view::View;
 use crate::proto::node::lossy::Lossy;
 use crate::proto::node::message::{
@@ -120,10 +121,15 @@ impl AliasedNode {
         connect: impl FnOnce() -> Result<Arc<dyn Node>, ConfigError>,
     ) -> Result<bool, ConfigError> {
         let was_direct = self.is_direct();
+        let (alias, member) = (self.alias.address(), view.member(node));
+        // Y6: only the view's sentinels can prove the server, so they are used if they lead anywhere.
+        let bypasses_sentinels = names_sentinels(&member.address) && !names_sentinels(&alias);
         if status.is_some_and(|status| is_listed(view, node, status)) {
             let mut evidence = self.evidence.lock();
             *evidence = evidence.after_listed_answer(!was_direct);
-            return Ok(false);
+            if was_direct || !bypasses_sentinels {
+                return Ok(false);
+            }
         }
         // A verified alias is checked too: it may lead to a primary that has been replaced since.
         let at_alias = if was_direct {
@@ -147,7 +153,6 @@ impl AliasedNode {
         let (at_alias, at_view_address) = (at_alias.as_ref(), answer.ok());
         let is_same = are_from_one_server(at_alias, at_view_address);
         self.has_two_routes.store(is_same, Ordering::Release);
-        let (alias, member) = (self.alias.address(), view.member(node));
         let evidence = match *self.evidence.lock() {
             _ if differing_databases(&alias, &member.address).is_some() => {
                 AliasEvidence::OtherDatabase
@@ -156,18 +161,18 @@ impl AliasedNode {
             own => own,
         };
         let is_direct = rejects_alias(view, node, at_alias, answer, evidence)
-            || leads_to_former_primary((&alias, at_alias), (&member.address, at_view_address));
-        // T9 asks the view's sentinels, even if they were silent just now.
-        if is_direct || names_sentinels(&member.address) {
+            || bypasses_sentinels && (was_direct || at_view_address.is_some());
+        // Sentinels that are silent now are asked again, without waiting for another handshake.
+        if is_direct || bypasses_sentinels {
+            direct.set_longest_ttl(view.longest_ttl());
+            direct.set_on_data_loss(view.on_data_loss());
             let expected = self.expected.lock();
             if let Some(member) = expected.as_ref().filter(|_| self.direct.get().is_none()) {
                 direct.set_expected_member(member);
             }
-            direct.set_longest_ttl(view.longest_ttl());
-            direct.set_on_data_loss(view.on_data_loss());
             self.direct.get_or_init(|| direct);
         }
-        if is_direct && !was_direct && at_alias.is_some() {
+        if is_direct && !was_direct && at_alias.is_some() && !(bypasses_sentinels && is_same) {
             events::outdated_address(&member.name, &alias, &member.address);
         }
         self.is_direct.store(is_direct, Ordering::Release);
@@ -234,6 +239,18 @@ impl Node for AliasedNode {
 
     fn set_on_data_loss(&self, setting: OnDataLoss) {
         self.both().for_each(|node| node.set_on_data_loss(setting));
+    }
+
+    fn proven_at(&self, sent_at: Instant) -> Instant {
+        self.current().proven_at(sent_at)
+    }
+
+    fn doubt(&self) -> Option<Doubt> {
+        self.current().doubt()
+    }
+
+    fn dismiss_silent_replicas(&self) -> BoxFuture<'_, Result<(), NodeError>> {
+        self.current().dismiss_silent_replicas()
     }
 
     fn can_evict(&self) -> bool {

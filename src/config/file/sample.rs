@@ -59,6 +59,7 @@ fn sample() -> Config {
             .node_timeout(Duration::from_millis(500))
             .on_data_loss(OnDataLoss::Continue)
             .failover(true)
+            .manual_promotion(true)
             .label("web-1"),
         ring: RingConfig::default(),
         nodes: vec![

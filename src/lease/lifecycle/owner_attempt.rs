@@ -15,6 +15,7 @@ use crate::lease::state::{AttemptProgress, Holding, Lease, Phase};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease::Token;
 use crate::proto::lease_record::state::LeaseState;
+use crate::proto::membership::proof::lease_limit;
 use crate::proto::node::message::{Answer, FenceCounterId, Request};
 use crate::proto::operation::acquire::{Denied, Grant, created_no_entry};
 use crate::proto::operation::owner_attempt::OwnerAttempt;
@@ -164,7 +165,10 @@ fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
         fences,
         t0,
     };
-    let outcome = attempt.decide(owner, answer, now, confirmed_at);
+    let mut outcome = attempt.decide(owner, answer, now, confirmed_at);
+    if let Ok(grant) = &mut outcome {
+        grant.valid_until = grant.valid_until.min(lease_limit(&at.view, confirmed_at));
+    }
     // An abandoned attempt has already sent its release.
     let is_awaited = || matches!(lease.state.lock().phase, Phase::Asked(_));
     if outcome.is_err() && !is_untouched && is_awaited() {

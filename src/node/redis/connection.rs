@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod attempt;
+pub(crate) mod authority;
 pub(crate) mod clock_monitor;
 pub(crate) mod cluster;
 pub(crate) mod data_age;
@@ -12,9 +13,11 @@ pub(crate) mod handshake;
 pub(crate) mod locators;
 mod login;
 mod lookup;
+pub(crate) mod replication;
 pub(crate) mod required_commands;
 mod reread;
 pub(crate) mod sentinel;
+mod sentinel_votes;
 pub(crate) mod server_info;
 pub(crate) mod stream;
 #[cfg(feature = "tls-no-provider")]

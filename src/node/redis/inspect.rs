@@ -31,8 +31,8 @@ use crate::proto::node::message::{
 };
 use crate::proto::node::timer_table::Ages;
 
+mod doubt;
 mod facts;
-
 mod pulse;
 mod readers;
 mod scan;
@@ -132,7 +132,7 @@ impl Inspector<'_> {
             round_trip,
             clock_ahead_us,
             dbsize: keys_in(self.server.database(), &keyspace),
-            on_data_loss: self.server.on_data_loss,
+            on_data_loss: self.server.options.on_data_loss,
         })
     }
 

@@ -17,6 +17,8 @@ pub(crate) mod evictions;
 pub(crate) mod flush;
 pub(crate) mod identity_check;
 mod inbox;
+pub(crate) mod proof_state;
+mod proving;
 pub(crate) mod queue;
 pub(crate) mod reader;
 pub(crate) mod script_reload;

@@ -19,8 +19,9 @@ use crate::output::{Exit, Failure, printable};
 
 const ABORT: &str = "ringlock abort";
 const READMIT: &str = "ringlock readmit --wait";
-const READMITS: &str = "waits until the nodes serve again, which a running router also brings about; if a replica was promoted, first stop or demote the old primary";
-const BOOTSTRAPS: &str = "bootstraps the cluster; list all its nodes, because bootstrapping only some creates a second cluster; if its address now leads to a promoted replica, first stop or demote the old primary";
+const READMITS: &str =
+    "waits until the nodes serve again, which a running router also brings about";
+const BOOTSTRAPS: &str = "bootstraps the cluster; list all its nodes, because bootstrapping only some creates a second cluster";
 
 /// The repair steps for an operator.
 #[derive(Debug, Default, Serialize)]

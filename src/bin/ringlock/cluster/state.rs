@@ -41,6 +41,8 @@ pub(crate) enum State {
     Settling,
     /// The node serves a view, but rejects writes.
     Refusing,
+    /// The node cannot prove that its server is still the primary, and too few others confirm the view.
+    Unproven,
     /// The node serves an older view.
     Behind,
     /// The server serves a view, but its nonce differs from the one listed in the newest view.
@@ -69,6 +71,7 @@ impl State {
             Self::Serving => "serving",
             Self::Settling => "settling",
             Self::Refusing => "refusing",
+            Self::Unproven => "unproven",
             Self::Behind => "behind",
             Self::Foreign => "foreign",
             Self::Quarantined => "quarantined",
@@ -113,6 +116,7 @@ impl ClusterSnapshot<'_> {
     /// Returns each node's state and optional explanation, in the order of the server reports.
     pub(crate) fn states(&self) -> Vec<(State, Option<String>)> {
         let mut states = self.server_states();
+        self.add_doubts(&mut states);
         let outlook = self.failover_outlook();
         for (report, (_, reason)) in self.server_reports.iter().zip(&mut states) {
             if let Some(note) = outlook.note(&report.name) {
@@ -124,6 +128,29 @@ impl ClusterSnapshot<'_> {
             }
         }
         states
+    }
+
+    /// Explains the serving nodes that lack a proof. They grant locks only while others confirm the view (Y1).
+    fn add_doubts(&self, states: &mut [(State, Option<String>)]) {
+        let Some(view) = &self.view else { return };
+        let seen = |name: &str| {
+            let report = self.server_reports.iter().find(|it| it.name == name)?;
+            report.seen.as_ref().ok()
+        };
+        let confirms = |it: &Inspection<'_>| it.serving() == Some(view.id()) && it.doubt.is_none();
+        let is_confirmed =
+            view.is_confirmed_by(|node| seen(&view.member(node).name).is_some_and(confirms));
+        for (report, found) in self.server_reports.iter().zip(states) {
+            let doubt = report.seen.as_ref().ok().and_then(|it| it.doubt.as_ref());
+            if let Some(doubt) = doubt.filter(|_| found.0.serves()) {
+                let state = if is_confirmed {
+                    found.0
+                } else {
+                    State::Unproven
+                };
+                *found = (state, Some(doubt.describe(&report.name)));
+            }
+        }
     }
 
     fn server_states(&self) -> Vec<(State, Option<String>)> {

@@ -98,7 +98,7 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
                 &snapshot,
                 report,
             );
-            promotion::check(&mut snapshot, report).await;
+            promotion::check(&setup.config, &snapshot, report);
             key_sharing::check(&setup.config, &snapshot, report);
             let topology = snapshot.view.as_ref().map(|it| it.target().clone());
             let topology = topology.unwrap_or_else(|| setup.config.layout());

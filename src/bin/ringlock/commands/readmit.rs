@@ -31,6 +31,9 @@ use crate::progress::{ProgressReporter, RENEWING};
 /// unless init or RINGLOCK_INIT is never. If no server has a stored view, that needs a
 /// configuration file. With `failover = true` and no NODE, it also moves the keys of failed nodes away.
 ///
+/// With --wait, a named NODE also stops waiting for a silent replica. Name it only if no other server has
+/// become its primary.
+///
 /// A further failure while the command runs can end it before --patience is over. In a script,
 /// repeat the command until it exits with 0.
 #[derive(Args, Debug)]
@@ -64,6 +67,9 @@ struct Readmitted {
     /// Whether the command should also move keys, as a router would.
     #[serde(skip)]
     has_failover: bool,
+    /// Whether a named node lacks a proof, even if it grants locks.
+    #[serde(skip)]
+    has_doubt: bool,
 }
 
 #[derive(Serialize)]
@@ -117,7 +123,7 @@ async fn readmit(
     if source.is_file() && may_bootstrap && !has_connected {
         warn_if_outdated(config.clone(), output).await;
     }
-    if first.out.is_empty() && !first.has_failover {
+    if first.out.is_empty() && !first.has_failover && !first.has_doubt {
         return Ok(first);
     }
     let before: Vec<String> = first.out.iter().map(|out| out.node.clone()).collect();
@@ -174,6 +180,9 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
         view: view.id().to_string(),
         readmitted: Vec::new(),
         has_failover: view.topology().failover() && options.nodes.is_empty(),
+        has_doubt: snapshot.server_reports.iter().any(|it| {
+            options.nodes.contains(&it.name) && it.seen.as_ref().is_ok_and(|it| it.doubt.is_some())
+        }),
         unrecorded_moves: snapshot.unrecorded_moves(),
         settled_in: settled_in.filter(|_| out.iter().all(only_settles)),
         out,
@@ -209,7 +218,7 @@ async fn wait(
     let mut interrupts = Interrupts::listen()?;
     let mut reporter = ProgressReporter::new(output);
     let readmit = async {
-        if reported.settled_in.is_none() || reported.has_failover {
+        if reported.settled_in.is_none() || reported.has_failover || reported.has_doubt {
             let router = connect(config.clone()).await?;
             let rebalancer = options.change_options.apply_to(router.rebalancer());
             let watch = |progress: &Progress| reporter.readmission(progress);

@@ -78,6 +78,8 @@ pub(crate) enum GroupKind {
     Identity { with_policy: bool },
     /// An identity check that may return another client's recent result (C17).
     SharedIdentity,
+    /// The encoded commands of a check of the server's replicas, and the number of their replies (Y3).
+    Replication(Box<(Vec<u8>, usize)>),
     /// SCRIPT LOAD.
     Load(Script),
 }

@@ -143,6 +143,7 @@ pub(crate) fn decode(
         | GroupKind::Clock
         | GroupKind::Identity { .. }
         | GroupKind::SharedIdentity
+        | GroupKind::Replication(_)
         | GroupKind::Load(_) => ("a request", None),
     };
     read.ok_or_else(|| malformed_reply(what))

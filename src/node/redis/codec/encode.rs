@@ -86,6 +86,10 @@ impl Dialect {
                 bulk(out, &self.shared_identity);
                 bulk_number(out, SHARED_TTL.as_millis() as u64);
             }
+            GroupKind::Replication(check) => {
+                out.append(&mut check.0);
+                group.replies_due = check.1;
+            }
             GroupKind::Load(script) => script.load(out),
         }
     }

@@ -67,10 +67,11 @@ pub(crate) enum Script {
     ReleaseShared,
     Identity,
     Timers,
+    Proof,
 }
 
 impl Script {
-    pub(crate) const ALL: [Self; 17] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::Acquire,
         Self::Extend,
         Self::Release,
@@ -88,6 +89,7 @@ impl Script {
         Self::ReleaseShared,
         Self::Identity,
         Self::Timers,
+        Self::Proof,
     ];
 
     /// Returns the script for `request`, or `None` if it is a plain command.
@@ -139,6 +141,7 @@ impl Script {
             Self::Adopt => include_str!("lua/adopt.lua"),
             Self::Restamp => include_str!("lua/restamp.lua"),
             Self::Timers => include_str!("lua/timers.lua"),
+            Self::Proof => include_str!("lua/proof.lua"),
             Self::Identity => include_str!("lua/identity.lua"),
         }
     }

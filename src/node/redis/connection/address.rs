@@ -151,7 +151,7 @@ impl Address {
 
     fn from_url(url: NodeUrl, options: &RedisOptions) -> Self {
         let shown = url.to_string();
-        let names = match &url.location {
+        let names: Vec<_> = match &url.location {
             node_url::ServerLocation::Service { sentinels: at, .. }
             | node_url::ServerLocation::Slot { seeds: at, .. } => {
                 at.iter().map(|server| server.host.clone()).collect()
@@ -177,6 +177,7 @@ impl Address {
                     };
                     Self {
                         is_sentinel: true,
+                        names: Vec::clone(&names),
                         ..Self::from_url(url, options)
                     }
                 };

@@ -21,7 +21,7 @@ use crate::proto::time::Instant;
 
 /// How long one alternative is tried before the next is tried in parallel (RFC
 /// 8305, section 5).
-const STAGGER_DELAY: Duration = Duration::from_millis(250);
+pub(super) const STAGGER_DELAY: Duration = Duration::from_millis(250);
 
 /// The minimum duration of an attempt. It continues even if the router's connect has timed out.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,6 +49,11 @@ impl Attempt {
             lookup_fallback: Fallback::LastAnswer,
             ..Self::until(clock::now() + limit(connect_timeout))
         }
+    }
+
+    /// An attempt to ask a server's authority. It fits into the time for which requests wait for a connection.
+    pub(crate) fn for_authority(connect_timeout: Duration) -> Self {
+        Self::until(clock::now() + limit(connect_timeout) / 3)
     }
 
     pub(crate) fn until(deadline: Instant) -> Self {

@@ -8,11 +8,12 @@
 
 use crate::config::node_url::{Endpoint, MAX_LOCATORS};
 use crate::node::redis::connection::address::{Address, ConnectTarget, Slot};
-use crate::node::redis::connection::attempt::Attempt;
+use crate::node::redis::connection::attempt::{Attempt, staggered};
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
+use crate::proto::membership::proof::Authority;
 use crate::proto::node::message::NodeError;
 
 /// How many keys of other slots are read to discover further servers. With nine primaries, each is
@@ -50,15 +51,53 @@ impl Slot {
     ) -> Result<ConnectTarget, NodeError> {
         let place = ConnectTarget::at(server.clone(), self.is_tls);
         let mut exchange = Exchange::open_at(address, &place, attempt).await?;
-        let own = self.name.trim_start_matches(|char| char != '}');
-        let others = (0..NAMES).map(|number| format!("{{{number}{own}"));
-        let names: Vec<String> = [self.name.clone()].into_iter().chain(others).collect();
-        let mut found = exchange.locate_each(&names).await?.into_iter();
+        let mut found = exchange.locate_each(&self.names()).await?.into_iter();
         let primary = found.next().transpose()?.flatten();
         // Another slot may be migrating, or be denied to the user.
         let others = found.filter_map(Result::ok).flatten();
         self.learn(others.chain([server.clone()]));
         Ok(primary.map_or(place, |moved| ConnectTarget::at(moved, self.is_tls)))
+    }
+
+    /// Asks another primary whether `primary` has the slot (Y6). Returns `None` if none answers.
+    pub(super) async fn authority(
+        &self,
+        address: &Address,
+        primary: &Endpoint,
+        attempt: &Attempt,
+    ) -> Option<Authority> {
+        let (learned, names) = (self.learned.lock().clone(), &self.names());
+        let others = learned.iter().chain(&self.servers.all);
+        let asked = others.filter(|it| *it != primary).map(|other| async move {
+            let place = ConnectTarget::at(other.clone(), self.is_tls);
+            let mut exchange = Exchange::open_at(address, &place, attempt)
+                .await
+                .map_err(drop)?;
+            let found = exchange.locate_each(names).await.map_err(drop)?;
+            // Only a primary serves keys itself. The one that serves this slot is no witness.
+            match &found[..] {
+                [Ok(Some(owner)), others @ ..] if others.contains(&Ok(None)) => {
+                    Ok(owner == primary)
+                }
+                _ => Err(()),
+            }
+        });
+        let is_named = attempt.limit(staggered(asked.collect())).await?.ok()?;
+        Some(if is_named {
+            Authority::Quorum {
+                config_epoch: None,
+                replicas: None,
+            }
+        } else {
+            Authority::Replaced
+        })
+    }
+
+    /// Returns a key of this slot, and then keys of many others.
+    fn names(&self) -> Vec<String> {
+        let own = self.name.trim_start_matches(|char| char != '}');
+        let others = (0..NAMES).map(|number| format!("{{{number}{own}"));
+        [self.name.clone()].into_iter().chain(others).collect()
     }
 
     /// The URL may name a single server, and that one may be gone at the next attempt.

@@ -29,7 +29,7 @@ pub(crate) struct Exchange<'a> {
     pub(crate) server: Option<Endpoint>,
     has_answered: bool,
     /// A push has reported that the server's data was flushed or replaced.
-    pub(super) is_unverified: bool,
+    pub(crate) is_unverified: bool,
 }
 
 impl<'a> Exchange<'a> {
@@ -59,6 +59,17 @@ impl<'a> Exchange<'a> {
         };
         exchange.log_in(attempt).await?;
         Ok(exchange)
+    }
+
+    /// Continues on the `stream` of a finished handshake.
+    pub(crate) fn resume(stream: Stream, address: &'a Address) -> Self {
+        Self {
+            stream,
+            address,
+            server: None,
+            has_answered: true,
+            is_unverified: false,
+        }
     }
 
     /// Returns true if the server was found through Sentinel or Redis Cluster.

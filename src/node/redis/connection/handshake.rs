@@ -16,13 +16,14 @@ use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::exchange::Exchange;
+use crate::node::redis::connection::replication::ReplicationCheck;
 use crate::node::redis::connection::required_commands::explain_hang_up;
 use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::connection::stream::Stream;
 use crate::node::redis::options::{Encoding, RedisOptions, permit_names};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, required};
-use crate::node::redis::resp::parser::{Replies, Value, reply_len};
+use crate::node::redis::resp::parser::{Replies, Value, split_replies};
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::membership::seal::has_lineage;
 use crate::proto::membership::transition::quarantine;
@@ -48,6 +49,8 @@ pub(crate) struct Connection {
     pub(crate) can_evict: bool,
     /// How many keys the server has evicted since its start.
     pub(crate) evicted_keys: u64,
+    /// Set if a replica could take the server's place, so that it needs proofs (Y1).
+    pub(crate) replication: Option<Box<ReplicationCheck>>,
     pub(crate) dialect: Dialect,
     pub(crate) status: NodeStatus,
     /// A reading of the server's wall clock, and when it was requested.
@@ -131,7 +134,9 @@ pub(crate) async fn connect(
         exchange.call(&dialect, &restamp, MARK).await?;
         status = exchange.status(&dialect).await?;
     }
+    let needs_proof = options.needs_proof(address, &identity);
     Ok(Connection {
+        replication: needs_proof.then(|| ReplicationCheck::new(&identity, dialect.clone()).into()),
         is_unverified: exchange.is_unverified,
         stream: exchange.stream,
         server: exchange.server,
@@ -189,13 +194,14 @@ pub(super) fn check_durable(address: &Address, identity: &Identity) -> Result<()
     identity.check_durable()
 }
 
-/// Splits `N` complete replies.
-fn split_replies<const N: usize>(mut bytes: &[u8]) -> [&[u8]; N] {
-    std::array::from_fn(|_| {
-        let (reply, rest) = bytes.split_at(reply_len(bytes).ok().flatten().unwrap_or(0));
-        bytes = rest;
-        reply
-    })
+impl RedisOptions {
+    /// Returns true if a replica may be promoted in place of the server at `address` while it still runs.
+    pub(crate) fn needs_proof(&self, address: &Address, identity: &Identity) -> bool {
+        // Sentinels remember a replica through a restart of its primary.
+        let has_sentinels = matches!(address.target, ConnectTarget::Service(_));
+        let is_exempt = self.manual_promotion || self.durable && !address.is_located();
+        !is_exempt && !identity.is_opaque() && (has_sentinels || identity.is_replicated())
+    }
 }
 
 /// Decodes which optional commands the user may run (E5); COMMAND INFO would ignore the ACL.

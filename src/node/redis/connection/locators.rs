@@ -5,9 +5,20 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use crate::node::redis::connection::address::{ConnectTarget, Locators};
+use crate::node::redis::connection::address::{Address, ConnectTarget, Locators};
 use crate::node::redis::connection::attempt::{Attempt, staggered};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
+
+impl Address {
+    /// Makes the next connection begin with another sentinel or server, because this one may be outdated.
+    pub(crate) fn ask_another_first(&self) {
+        match &self.target {
+            ConnectTarget::Service(it) => it.sentinels.last.fetch_add(1, Ordering::Relaxed),
+            ConnectTarget::Slot(it) => it.servers.last.fetch_add(1, Ordering::Relaxed),
+            _ => return,
+        };
+    }
+}
 
 impl<T: fmt::Display> Locators<T> {
     /// Returns the first address that `ask` gets from one of these servers, or of `more`.

@@ -4,10 +4,6 @@
 //! promoted is another incarnation: it must be let in again before it grants
 //! anything.
 
-use std::time::Duration;
-
-use futures_util::future::join_all;
-
 use crate::config::node_url::Endpoint;
 use crate::node::redis::connection::address::{Address, ConnectTarget, Service};
 use crate::node::redis::connection::attempt::Attempt;
@@ -33,23 +29,6 @@ impl Service {
             let message = format!("no sentinel reports the primary of {name}: {error}");
             NodeError::new(error.kind(), message)
         })
-    }
-
-    /// Returns the shortest `down-after-milliseconds` that a sentinel reports for the service.
-    pub(crate) async fn failover_delay(&self, attempt: &Attempt) -> Option<Duration> {
-        let delay = async |sentinel: &Address| {
-            let mut exchange = Exchange::open_at(sentinel, &sentinel.target, attempt)
-                .await
-                .ok()?;
-            let question = [b"SENTINEL", &b"MASTER"[..], self.name.as_bytes()];
-            let answer = exchange.ask(|out| command(out, &question), 1).await.ok()?;
-            let mut values = Replies::new(&answer);
-            while !matches!(values.next()?, Value::Bulk(b"down-after-milliseconds")) {}
-            let millis = String::from_utf8_lossy(values.bulk()?).parse().ok()?;
-            Some(Duration::from_millis(millis))
-        };
-        let delays = self.sentinels.all.iter().map(|it| attempt.limit(delay(it)));
-        join_all(delays).await.into_iter().flatten().flatten().min()
     }
 
     async fn ask(&self, sentinel: &Address, attempt: &Attempt) -> Result<ConnectTarget, NodeError> {

@@ -93,6 +93,11 @@ impl Identity {
         self.facts.get(name).map(String::as_str)
     }
 
+    /// Returns a counter, or 0 if INFO lacks it.
+    pub(super) fn number(&self, name: &str) -> u64 {
+        self.fact(name).and_then(|it| it.parse().ok()).unwrap_or(0)
+    }
+
     fn version(&self) -> Option<(u32, u32)> {
         let mut parts = self.fact("redis_version")?.split('.').map(str::parse);
         Some((parts.next()?.ok()?, parts.next()?.ok()?))
@@ -283,8 +288,7 @@ impl Identity {
 
     /// Returns how many keys the server has evicted since its start.
     pub(crate) fn evicted_keys(&self) -> u64 {
-        let count = self.fact("evicted_keys").and_then(|it| it.parse().ok());
-        count.unwrap_or_default()
+        self.number("evicted_keys")
     }
 }
 

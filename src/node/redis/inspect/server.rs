@@ -4,11 +4,10 @@ use std::fmt;
 use std::time::Duration;
 
 use super::Inspector;
-use crate::clock;
 use crate::config::node_url::ignored_fields;
 use crate::config::timeouts::step_timeout;
 use crate::config::{Config, ConfigError, NodeConfig, Password, expand_variables};
-use crate::node::redis::connection::address::{Address, ConnectTarget};
+use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::required_commands::explain_hang_up;
@@ -17,7 +16,6 @@ use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::proto::lease::Key;
 use crate::proto::membership::cluster_name::DEFAULT_KEY_PREFIX;
-use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
 /// The user and the password for a server.
@@ -67,12 +65,9 @@ impl fmt::Debug for Credentials {
 /// A server that can be inspected.
 pub struct Server {
     pub(super) address: Address,
-    key_prefix: Vec<u8>,
-
     ignored_parameters: Vec<String>,
-    namespace: String,
-    connect_timeout: Duration,
-    pub(super) on_data_loss: OnDataLoss,
+    /// The options, with the address's hash tag in their names.
+    pub(super) options: RedisOptions,
 }
 
 impl Server {
@@ -84,16 +79,10 @@ impl Server {
     /// which may contain a password.
     pub fn new(url: &str, options: &RedisOptions) -> Result<Self, String> {
         let address = Address::from_node(url, options)?;
-
-        let options = options.clone().named_at(&address);
         Ok(Self {
+            options: options.clone().named_at(&address),
             address,
-
             ignored_parameters: ignored_fields(url).into_iter().map(Into::into).collect(),
-            key_prefix: options.key_prefix.into_bytes(),
-            namespace: options.namespace,
-            connect_timeout: options.connect_timeout,
-            on_data_loss: options.on_data_loss,
         })
     }
 
@@ -142,21 +131,6 @@ impl Server {
         self.address.to_string()
     }
 
-    /// Returns how long the primary may be unreachable before a sentinel considers it down. `None`
-    /// if the address names no sentinels, or none reports the setting.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    #[doc(hidden)]
-    pub async fn sentinel_failover_delay(&self) -> Option<Duration> {
-        let ConnectTarget::Service(service) = &self.address.target else {
-            return None;
-        };
-        service
-            .failover_delay(&Attempt::until(clock::now() + self.reply_timeout()))
-            .await
-    }
-
     /// Connects and logs in.
     ///
     /// # Errors
@@ -166,7 +140,7 @@ impl Server {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn open(&self) -> Result<Inspector<'_>, NodeError> {
-        let attempt = Attempt::begin(self.connect_timeout);
+        let attempt = Attempt::begin(self.options.connect_timeout);
         let opening = Exchange::open(&self.address, &attempt);
         let opened = attempt.limit(opening).await;
         Ok(Inspector {
@@ -179,7 +153,12 @@ impl Server {
 
     /// See [`explain_hang_up`].
     pub(super) async fn explain_hang_up(&self, error: NodeError) -> NodeError {
-        explain_hang_up(error, &self.address, &Attempt::begin(self.connect_timeout)).await
+        explain_hang_up(
+            error,
+            &self.address,
+            &Attempt::begin(self.options.connect_timeout),
+        )
+        .await
     }
 
     /// Checks that the server supports RESP3 client tracking. Without it, waiters fall back to
@@ -228,7 +207,7 @@ impl Server {
         format!(
             "ACL SETUSER {} &{}!r:* +publish +subscribe +client|caching +zadd +zrange +zrank +zrem",
             user.escape_debug(),
-            self.namespace
+            self.options.namespace
         )
     }
 
@@ -239,7 +218,7 @@ impl Server {
     }
 
     pub(crate) fn key_prefix(&self) -> &[u8] {
-        &self.key_prefix
+        self.options.key_prefix.as_bytes()
     }
 
     pub(crate) fn database(&self) -> u64 {
@@ -248,7 +227,7 @@ impl Server {
 
     /// Returns the timeout for each request of an inspector.
     pub(super) fn reply_timeout(&self) -> Duration {
-        2 * step_timeout(self.connect_timeout)
+        2 * step_timeout(self.options.connect_timeout)
     }
 
     pub(crate) fn timeout_error(&self) -> NodeError {
@@ -261,11 +240,11 @@ impl Server {
     }
 
     pub(crate) fn state(&self, name: &str) -> Vec<u8> {
-        format!("{}!{name}", self.namespace).into_bytes()
+        format!("{}!{name}", self.options.namespace).into_bytes()
     }
 
     pub(crate) fn permit_prefix(&self) -> Vec<u8> {
-        permit_names(&self.namespace)
+        permit_names(&self.options.namespace)
     }
 
     /// Converts the Redis key `name` to a lock key. Returns `None` if it is ringlock's internal
@@ -274,7 +253,7 @@ impl Server {
         if let Some(permit) = name.strip_prefix(&*self.permit_prefix()) {
             return Key::from_permit_name(permit);
         }
-        let key = name.strip_prefix(&*self.key_prefix)?;
+        let key = name.strip_prefix(self.key_prefix())?;
         Key::new(key).ok().filter(|_| !self.is_state(name))
     }
 
@@ -285,7 +264,7 @@ impl Server {
 
     pub(crate) fn name(&self, key: &Key) -> Vec<u8> {
         let prefix = match key.as_permit() {
-            None => self.key_prefix.clone(),
+            None => self.key_prefix().to_vec(),
             Some(_) => self.permit_prefix(),
         };
         [&*prefix, key.as_bytes()].concat()

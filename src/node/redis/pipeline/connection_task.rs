@@ -10,13 +10,16 @@ use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::attempt::{self, Attempt};
 use crate::node::redis::connection::clock_monitor::ClockMonitor;
 use crate::node::redis::connection::error::replaced;
+use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::handshake::{Connection, connect};
 use crate::node::redis::connection::server_info::EVICTION_CHOICES;
 use crate::node::redis::options::RedisOptions;
+use crate::node::redis::pipeline::proving::{ProvedNode, Proving};
 use crate::node::redis::pipeline::reader::ConnectionReader;
 use crate::node::redis::pipeline::state::Pipeline;
 use crate::node::redis::tracking::Tracker;
 use crate::proto::backoff::Backoff;
+use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::node::evictions::EvictionHistory;
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
 use crate::proto::time::Instant;
@@ -35,6 +38,9 @@ const RESTARTING: Backoff = Backoff {
     base: Duration::from_millis(50),
     cap: Duration::from_millis(300),
 };
+
+/// A new connection, and its proofs if its server needs any.
+type Opened = (Connection, Option<Box<Proving>>);
 
 /// The task's own state.
 pub(crate) struct ConnectionTask {
@@ -76,14 +82,13 @@ impl ConnectionTask {
         let mut known = None;
         let mut lost_at = Instant::default();
         loop {
-            let connected = match self.connect().await {
-                Ok(connection) => self
-                    .check_evictions(&connection)
-                    .and_then(|()| check_same_member(connection, known.as_ref(), &self.pipeline)),
-                Err(error) => Err(error),
-            };
+            let connected = self.connect(known.is_none()).await.and_then(|it| {
+                self.check_evictions(&it.0)?;
+                check_same_member(&it.0, known.as_ref(), &self.pipeline)?;
+                Ok(it)
+            });
             let error = match connected {
-                Ok(connection) => {
+                Ok((connection, proving)) => {
                     failures = 0;
                     reported = None;
                     // After a failover, the old server may keep the tracking connection open.
@@ -92,13 +97,7 @@ impl ConnectionTask {
                         self.tracker.reconnect_if_older(lost_at);
                     }
                     events::connected(&self.name, &self.address);
-                    let (error, status) = ConnectionReader::serve(
-                        &self.pipeline,
-                        &self.address,
-                        &mut self.clock_monitor,
-                        connection,
-                    )
-                    .await;
+                    let (error, status) = self.serve(connection, proving).await;
                     known = Some(status);
                     lost_at = clock::now();
                     if error.kind() != NodeErrorKind::Closed && error != replaced() {
@@ -128,6 +127,58 @@ impl ConnectionTask {
                 return self.pipeline.fail(&error);
             }
         }
+    }
+
+    /// Serves the pipeline until the connection ends, and keeps its server proved meanwhile.
+    async fn serve(
+        &mut self,
+        connection: Connection,
+        proving: Option<Box<Proving>>,
+    ) -> (NodeError, NodeStatus) {
+        let (pipeline, address) = (&self.pipeline, &*self.address);
+        let serve = ConnectionReader::serve(pipeline, address, &mut self.clock_monitor, connection);
+        let Some(mut proving) = proving else {
+            pipeline.proof.publish(Instant::MAX);
+            return serve.await;
+        };
+        let node = ProvedNode {
+            name: &self.name,
+            address,
+            options: &self.options,
+            pipeline,
+        };
+        proving.publish(node);
+        let ended = tokio::select! {
+            biased;
+            ended = serve => ended,
+            never = Box::pin(proving.run(node)) => match never {},
+        };
+        pipeline.proof.leave();
+        ended
+    }
+
+    /// Opens a connection, and gets the first proof if its server needs one.
+    async fn open(&self, attempt: &Attempt, is_first: bool) -> Result<Opened, NodeError> {
+        let setting = self.pipeline.evictions.on_data_loss();
+        let mut connection = connect(&self.address, &self.options, setting, attempt).await?;
+        let Some(check) = connection.replication.take() else {
+            return Ok((connection, None));
+        };
+        let mut proving = Box::new(Proving::new(connection.server.clone(), *check));
+        if setting == OnDataLoss::Wait {
+            attempt.set_step("the server has not proved that it is still the primary");
+            let node = ProvedNode {
+                name: &self.name,
+                address: &self.address,
+                options: &self.options,
+                pipeline: &self.pipeline,
+            };
+            let mut exchange = Exchange::resume(connection.stream, &self.address);
+            Box::pin(proving.begin(node, &mut exchange, is_first)).await?;
+            connection.is_unverified |= exchange.is_unverified;
+            connection.stream = exchange.stream;
+        }
+        Ok((connection, Some(proving)))
     }
 
     /// Refuses a server whose evictions cannot be recovered from (C15). Without a connection,
@@ -168,7 +219,7 @@ impl ConnectionTask {
     }
 
     /// One attempt to connect. Waiting requests still expire at their deadlines.
-    async fn connect(&self) -> Result<Connection, NodeError> {
+    async fn connect(&self, is_first: bool) -> Result<Opened, NodeError> {
         let attempt = Attempt::begin(self.options.connect_timeout);
         let max_wait = self.options.connect_timeout / 2;
         let max_wait = max_wait.clamp(
@@ -177,8 +228,7 @@ impl ConnectionTask {
         );
         let mut report_at = Some(clock::now() + max_wait);
         let connecting = attempt::hedged(attempt::limit(self.options.connect_timeout), || {
-            let setting = self.pipeline.evictions.on_data_loss();
-            connect(&self.address, &self.options, setting, &attempt)
+            self.open(&attempt, is_first)
         });
         let connecting = attempt.limit(connecting);
         tokio::pin!(connecting);
@@ -222,10 +272,10 @@ impl ConnectionTask {
 /// This happens when an address is reassigned. The server would grant keys that the real node has
 /// granted too.
 fn check_same_member(
-    connection: Connection,
+    connection: &Connection,
     known: Option<&NodeStatus>,
     pipeline: &Pipeline,
-) -> Result<Connection, NodeError> {
+) -> Result<(), NodeError> {
     if !pipeline
         .member_check
         .lock()
@@ -233,5 +283,5 @@ fn check_same_member(
     {
         return Err(NodeError::another_member());
     }
-    Ok(connection)
+    Ok(())
 }

@@ -16,7 +16,7 @@
 //!
 //! - Replies arrive in the order of `in_flight`. A group whose requests have timed out stays there,
 //!   so that its late replies are not taken for those of the next group.
-//! - Groups are completed in that order. Only clock readings and identity checks pass held groups.
+//! - Groups are completed in that order. Only clock readings and checks of the server pass held groups.
 //! - When the connection ends, every incomplete group fails, including the held ones (C7).
 //! - A stall of this process does not count as silence of the server; see [`Silence`].
 //!
@@ -384,6 +384,12 @@ impl<'a> ConnectionReader<'a> {
         if matches!(group.kind, GroupKind::Clock) {
             let time = clock_monitor::time(replies)?;
             self.read_clock(group.sent_at, time);
+            return Ok(());
+        }
+        if matches!(group.kind, GroupKind::Replication(_)) {
+            if let Some(check) = self.pipeline.proof.check.lock().take() {
+                _ = check.send(replies.to_vec());
+            }
             return Ok(());
         }
         if matches!(group.kind, GroupKind::SharedIdentity) {

@@ -46,6 +46,7 @@ use crate::node::redis::codec::request::{
 use crate::node::redis::pipeline::attempts::ConnectAttempts;
 use crate::node::redis::pipeline::completion::Completion;
 use crate::node::redis::pipeline::evictions::Evictions;
+use crate::node::redis::pipeline::proof_state::ProofState;
 use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
 use crate::node::redis::pipeline::script_reload::without_released;
 use crate::node::redis::pipeline::server_clock::ServerClock;
@@ -74,6 +75,7 @@ pub(crate) struct Pipeline {
     pub(crate) member_check: Mutex<MemberCheck>,
     pub(crate) server_clock: ServerClock,
     pub(crate) evictions: Evictions,
+    pub(crate) proof: ProofState,
     meter: PipelineMeter,
     origin: ProcessOrigin,
 }
@@ -311,6 +313,16 @@ impl Pipeline {
         self.meter.connected.set(1);
         self.send_queued(state);
         self.attempts.record_success(now);
+    }
+
+    /// Sends a group that has no requests, unless the connection is being replaced.
+    pub(crate) fn send_group(&self, group: CommandGroup) {
+        let mut state = self.state.lock();
+        if let Some(writer) = state.writer() {
+            writer.push(group);
+        }
+        self.attention.notify_one();
+        self.send_queued(state);
     }
 
     /// Returns the server of the latest connection.

@@ -63,6 +63,15 @@ pub(crate) fn reply_len(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
     }
 }
 
+/// Splits `N` complete replies.
+pub(crate) fn split_replies<const N: usize>(mut bytes: &[u8]) -> [&[u8]; N] {
+    std::array::from_fn(|_| {
+        let (reply, rest) = bytes.split_at(reply_len(bytes).ok().flatten().unwrap_or(0));
+        bytes = rest;
+        reply
+    })
+}
+
 impl<'a> Replies<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)

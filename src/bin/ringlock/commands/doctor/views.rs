@@ -27,6 +27,7 @@ pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mu
                 node_name(config, server_report, report);
             }
             State::Behind => report.warn("view", name, reason, "connect any router"),
+            State::Unproven => report.fail("view", name, "too few nodes confirm it", reason),
             State::Sealed => report.fail("view", name, "it is sealed", reason),
             State::Quarantined | State::Absent | State::Foreign => {
                 let remedy = match snapshot.address_in_view(server_report) {

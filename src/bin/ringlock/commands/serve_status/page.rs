@@ -257,6 +257,7 @@ fn class(state: State) -> &'static str {
             "waits"
         }
         State::Refusing
+        | State::Unproven
         | State::Unreachable
         | State::Denied
         | State::Unsuitable

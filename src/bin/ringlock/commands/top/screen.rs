@@ -385,6 +385,7 @@ fn color(state: State) -> Color {
             Color::Yellow
         }
         State::Refusing
+        | State::Unproven
         | State::Unreachable
         | State::Denied
         | State::Unsuitable

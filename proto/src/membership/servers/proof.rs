@@ -1,0 +1,135 @@
+//! Proves that a server is still its node's primary (PROTOCOL Y1 to Y8).
+//!
+//! A primary that is cut off does not learn that its replica has been promoted, and would confirm its
+//! view for ever. So its replies confirm the view only as of its latest *proof*. That comes from its
+//! replicas, which stop acknowledging before they are promoted, or else from the [`Authority`] that
+//! would replace it.
+//!
+//! Each connection has a [`Prover`]. What a later process must know is in the server's [`Record`].
+
+mod authority;
+mod record;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+pub use self::authority::{Authority, Doubt, SentinelReply, SentinelVotes};
+pub use self::record::{Record, Replica, Replication, Silence, Update};
+use crate::membership::configuration::view::View;
+use crate::time::{Instant, stop_margin};
+
+/// Bounds the cost of the checks at very short settings.
+const MIN_PROOF_INTERVAL: Duration = Duration::from_millis(60);
+
+/// Returns the age at which the replicas' proof must be replaced by the authority's. The view then stays
+/// confirmed without probes (G3), and a lease loses at most a sixth of `max_ttl` (Y2).
+pub fn proof_interval(max_ttl: Duration, view_lease: Duration) -> Duration {
+    (view_lease / 3).min(max_ttl / 6).max(MIN_PROOF_INTERVAL)
+}
+
+/// Returns the latest end of a lease in `view`, for an operation with this confirmation (Y2).
+///
+/// The quarantine of a single node's successor may begin right after the proof, and lasts only `max_ttl`.
+/// The holder's time to stop (R6) must fit into it too.
+#[inline]
+pub fn lease_limit(view: &View, confirmed_at: Instant) -> Instant {
+    if confirmed_at == Instant::MAX || view.len() > 1 {
+        return Instant::MAX;
+    }
+    confirmed_at + (view.max_ttl() - stop_margin(view.max_ttl()))
+}
+
+/// What a router knows about its cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Cluster<'a> {
+    /// The router's view.
+    pub view: &'a View,
+    /// When the router switched to that view.
+    pub known_since: Instant,
+    /// When half of the members last confirmed it.
+    pub confirmed_at: Instant,
+}
+
+/// The next step after a check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Check again at [`Prover::next_check`].
+    Wait,
+    /// Pass the authority's answer to [`Prover::on_authority`].
+    AskAuthority,
+    /// Store this, and check again.
+    Store(Update),
+}
+
+/// The proofs of one connection's server.
+#[derive(Clone, Debug, Default)]
+pub struct Prover {
+    proven_at: Instant,
+    /// The primary's offset at each recent check, oldest first.
+    offsets: VecDeque<(Instant, u64)>,
+    /// When the authority was last asked, and the record at that time.
+    asked: Option<(Instant, Option<Record>)>,
+}
+
+impl Prover {
+    /// Returns the latest time at which no other server had taken this one's place.
+    pub fn proven_at(&self) -> Instant {
+        self.proven_at
+    }
+
+    /// Processes a check. `cluster` is `None` until the router has a view.
+    pub fn on_check(
+        &mut self,
+        seen: &Replication,
+        cluster: Option<Cluster<'_>>,
+        interval: Duration,
+    ) -> Step {
+        if let Some(update) = seen.end_silence(cluster) {
+            return Step::Store(update);
+        }
+        // Y3: `lag` is no proof. It counts from when the primary read an acknowledgment, which may have
+        // waited in its socket during a freeze.
+        let is_acknowledged = |offset| seen.replicas.iter().all(|it| it.offset > offset);
+        let latest = self.offsets.iter().rfind(|it| is_acknowledged(it.1));
+        if let Some(&(at, _)) = latest.filter(|_| seen.has_expected_replicas()) {
+            self.proven_at = self.proven_at.max(at);
+        }
+        let max_age = interval.saturating_mul(3);
+        (self.offsets).retain(|it| it.1 < seen.offset && seen.asked_at < it.0 + max_age);
+        self.offsets.push_back((seen.asked_at, seen.offset));
+        let age = seen.asked_at.saturating_since(self.proven_at);
+        // A node can go without a proof for days, so the questions become rarer.
+        let is_early = |(at, record): &(Instant, Option<Record>)| {
+            *record == seen.record && seen.asked_at < *at + (age / 5).min(interval)
+        };
+        if age < interval || self.asked.as_ref().is_some_and(is_early) {
+            return Step::Wait;
+        }
+        self.asked = Some((seen.asked_at, seen.record.clone()));
+        Step::AskAuthority
+    }
+
+    /// Processes an answer that the `authority` gave no earlier than the check `seen` began.
+    ///
+    /// If this returns an update, the answer proves nothing yet: store the update, and call this once
+    /// more with the record that the server then has.
+    pub fn on_authority(
+        &mut self,
+        seen: &Replication,
+        cluster: Option<Cluster<'_>>,
+        authority: Authority,
+    ) -> Option<Update> {
+        let update = seen.revise(authority, cluster);
+        if update.is_none() && seen.doubt(authority).is_none() {
+            self.proven_at = self.proven_at.max(seen.asked_at);
+        }
+        update
+    }
+
+    /// Returns when the check after the one that began at `last` is due.
+    pub fn next_check(&self, last: Instant, interval: Duration) -> Instant {
+        // While the confirmation runs out, a stalled replica's return must be seen at once.
+        let is_urgent = (interval..3 * interval).contains(&last.saturating_since(self.proven_at));
+        last + interval / if is_urgent { 12 } else { 3 }
+    }
+}
