@@ -43,32 +43,6 @@ pub type Watchlist = Watchers;
 /// How often a sealed node is asked whether it has restarted, unless it reports that.
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The result of a search for the former primaries of a node.
-#[doc(hidden)]
-#[derive(Debug, Default)]
-pub struct OtherPrimaries {
-    /// The servers that are still primaries, or may be.
-    pub(crate) running: Vec<Arc<dyn Node>>,
-    /// The time since the sentinels last saw any other server as a primary, or first listed it. `None`
-    /// if no sentinel lists another server.
-    pub(crate) last_seen: Option<Duration>,
-    /// Whether the search is incomplete because the process has run out of file descriptors.
-    pub(crate) lacks_descriptors: bool,
-}
-
-impl OtherPrimaries {
-    /// Combines the searches through two addresses of one node.
-    pub(crate) fn merge(mut self, other: Self) -> Self {
-        // A server that both have found would refuse its second quarantine, and so restart the wait.
-        if self.running.is_empty() {
-            self.running = other.running;
-        }
-        self.last_seen = self.last_seen.into_iter().chain(other.last_seen).min();
-        self.lacks_descriptors |= other.lacks_descriptors;
-        self
-    }
-}
-
 /// One lock server.
 ///
 /// A release takes effect after the acquire of the same token. Requests that
@@ -199,14 +173,6 @@ pub trait Node: fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn uptime_if_durable(&self) -> BoxFuture<'_, Option<Duration>> {
         Box::pin(std::future::ready(None))
-    }
-
-    /// Returns other servers that may have been this node before a failover and are still
-    /// primaries. A bootstrap stops them before it counts its wait. The search must limit its own
-    /// duration, because a caller that canceled it would lose the servers found so far.
-    #[doc(hidden)]
-    fn other_primaries(&self) -> BoxFuture<'_, OtherPrimaries> {
-        Box::pin(std::future::ready(OtherPrimaries::default()))
     }
 
     /// Waits while the node opens its first connection or replaces a working one, until that attempt

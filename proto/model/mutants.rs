@@ -15,7 +15,7 @@ use stateright::{Checker, HasDiscoveries, Model};
 use crate::engine::scenario::{Mutant, Scenario};
 use crate::engine::world::Explored;
 use crate::scenarios::addresses::{
-    MOVED_AND_BUSY, MOVED_AND_SLOW, OUTDATED_ALIAS, OUTDATED_PASSWORD, STOPPED_ALIAS,
+    MOVED_AND_BUSY, MOVED_AND_SLOW, OUTDATED_ALIAS, OUTDATED_PASSWORD,
 };
 use crate::scenarios::changes::{
     ABORT_AGAIN, ABORT_TWICE, ABORT_UNSEEN, ABORT_VOTE, CARRY, CARRY_VANISH, FORGOTTEN_JOINT_PHASE,
@@ -28,11 +28,10 @@ use crate::scenarios::dead_shards::{
     NEW_EPOCH_WHILE_OUT, OUT_AND_BACK, SHORT_LIVES_TAKE_OUT, TAKEN_OUT_BRIEFLY,
 };
 use crate::scenarios::deployments::{
-    DEMOTED_UNSEEN, DURABLE, EMPTY_MEMBER_OF_TWO, FAILBACK, FAILED_CHECK, FAILOVER,
-    FAILOVER_AND_LOSS, FAILOVER_CONFIRMED, FAILOVER_OF_ONE, FORCED_START, LARGER_FILE,
-    NEVER_STOPPED, OLD_SNAPSHOT, ONE_URL, ONE_URL_ALONE, REPLACED_AND_FORGOTTEN, RETIRED_URL,
-    SHORT_LIVES, SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE, STALE_FILE_ALONE, STALLED_LEADER,
-    STOPPED_LATE, UNANNOUNCED,
+    DURABLE, EMPTY_MEMBER_OF_TWO, FAILBACK, FAILOVER, FAILOVER_AND_LOSS, FAILOVER_CONFIRMED,
+    FAILOVER_OF_ONE, FORCED_START, LARGER_FILE, OLD_SNAPSHOT, ONE_URL, ONE_URL_ALONE,
+    REPLACED_AND_FORGOTTEN, RETIRED_URL, SHORT_LIVES, SLOW_CLOCK, SLOW_CLOCKS, STALE_FILE,
+    STALE_FILE_ALONE, STALLED_LEADER,
 };
 use crate::scenarios::forgotten::{APART, CONFIGURED, FLUSHED, PROMOTED, RIVAL_NEWCOMERS};
 use crate::scenarios::grace::{GRACE, GRACE_OF_THREE};
@@ -51,12 +50,11 @@ use crate::scenarios::losses::{
 use crate::scenarios::lowered_epochs::{
     EARLIER_SNAPSHOT, OLD_VIEW_RETURNS, RESTARTED_AFTER_RAISE, RESUMED_WITH_FEWER_NODES,
     RESUMED_WITH_OTHER_PREFIX, RESUMED_WITH_SHORTER_TTL, RESUMED_WITHOUT_WAIT,
-    SNAPSHOT_ON_FORMER_PRIMARY,
 };
 use crate::scenarios::mid_extend::MID_EXTEND;
 use crate::scenarios::missed_changes::{
-    FORCED_AFTER_MISSED_CHANGE, FORCED_WITHOUT_VIEW, LAGGING_REPLICA, LOST_DURING_CONNECT,
-    MISSED_CHANGE, OUTDATED_COORDINATOR, OUTDATED_QUARANTINE, OUTDATED_RIVAL, OUTDATED_SINGLE_NODE,
+    FORCED_AFTER_MISSED_CHANGE, FORCED_WITHOUT_VIEW, LOST_DURING_CONNECT, MISSED_CHANGE,
+    OUTDATED_COORDINATOR, OUTDATED_QUARANTINE, OUTDATED_RIVAL, OUTDATED_SINGLE_NODE,
     REFERRED_DURING_CONNECT, REJOINING, SNAPSHOT_DURING_CONNECT,
 };
 use crate::scenarios::pipelined::{PARTS, PARTS_VIEWS};
@@ -274,17 +272,11 @@ each_is_caught! { Mutant;
     without_the_view_lease_in_a_restart: NoViewLeaseInRestart in FAILOVER_AND_LOSS,
     without_the_view_lease_in_a_first_start: NoViewLeaseInFirstStart in REPLACED_AND_FORGOTTEN,
     with_a_replaced_server_left_running: ReplacedIgnored in FAILOVER_OF_ONE,
-    without_the_wait_for_a_stopped_server: StoppedServerIgnored in STOPPED_LATE,
-    with_a_slow_old_primary_ignored: SilentPrimaryIgnored in NEVER_STOPPED,
-    with_a_failed_check_ignored: FailedCheckIgnored in FAILED_CHECK,
-    with_an_unseen_demotion_ignored: DemotionIgnored in DEMOTED_UNSEEN,
-    with_a_lagging_replicas_view: FormerPrimaryViewIgnored in LAGGING_REPLICA,
     without_a_new_wait_after_a_failback: FailbackIgnored in FAILBACK,
     without_a_new_wait_for_a_spare: SpareQuarantineCounts in QUARANTINED_SPARE,
     with_a_record_that_hides_a_spare: SpareRecordCounts in SPARE_WITH_ROUTER,
     with_a_spares_view_kept: SpareViewKept in OUTDATED_SPARE,
     with_a_join_under_an_earlier_nonce: EarlierNonceJoins in REFUSING_SPARE,
-    without_a_new_wait_after_a_late_announcement: FailbackIgnored in UNANNOUNCED,
     with_a_stored_wait_ignored: RecordIgnored in STALE_FILE,
     with_a_stored_member_count_ignored: RecordIgnored in ONE_URL,
     with_a_rival_record_followed: RivalRecordFollowed in STALLED_LEADER,
@@ -303,7 +295,6 @@ each_is_caught! { Mutant;
     with_an_accepted_epoch_forgotten: AcceptedEpochForgotten in RESTARTED_AFTER_RAISE,
     with_a_referral_during_a_connect_preferred: ViewForgotten in REFERRED_DURING_CONNECT,
     with_a_snapshot_during_a_connect_preferred: ViewForgotten in SNAPSHOT_DURING_CONNECT,
-    with_a_former_primarys_snapshot_preferred: ForeignViewIgnored in SNAPSHOT_ON_FORMER_PRIMARY,
     with_a_foreign_ttl_ignored: ForeignViewIgnored in RESUMED_WITH_SHORTER_TTL,
     with_foreign_members_ignored: ForeignViewIgnored in RESUMED_WITH_FEWER_NODES,
     with_a_foreign_prefix_ignored: ForeignViewIgnored in RESUMED_WITH_OTHER_PREFIX,
@@ -323,7 +314,6 @@ each_is_caught! { Mutant;
     with_an_outdated_single_nodes_wait: ConfiguredNodesIgnored in OUTDATED_SINGLE_NODE,
     with_an_outdated_alias_trusted: AliasTrusted in OUTDATED_ALIAS,
     with_a_refusal_taken_for_silence: RefusalTakenForSilence in OUTDATED_PASSWORD,
-    with_a_stopped_alias_trusted: StoppedAliasTrusted in STOPPED_ALIAS,
     with_a_slow_moved_node_skipped: NonMembersSkipped in MOVED_AND_SLOW,
     with_a_busy_moved_node_skipped: NonMembersSkipped in MOVED_AND_BUSY,
     with_the_record_of_a_force_ignored: RecordIgnored in FORCED_WITHOUT_VIEW,

@@ -2,5 +2,4 @@
 
 pub(crate) mod alias;
 pub(crate) mod bootstrap;
-pub(crate) mod promotion;
 pub(crate) mod surveyor;

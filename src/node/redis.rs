@@ -22,11 +22,10 @@ use self::connection::address::Address;
 use self::connection::attempt::Attempt;
 use self::connection::data_age::StoredTime;
 use self::connection::exchange::Exchange;
-use self::connection::former_primaries::former_primaries;
 use self::connection::{data_age, handshake};
 use self::pipeline::state::Pipeline;
 use self::tracking::Tracker;
-use super::{Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Watch};
+use super::{Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::clock;
 use crate::clock::paused::RealTime;
 use crate::config::node_url::ignored_fields;
@@ -314,21 +313,6 @@ impl Node for RedisNode {
             &self.address,
             self.query_attempt(),
         ))
-    }
-
-    fn other_primaries(&self) -> BoxFuture<'_, OtherPrimaries> {
-        Box::pin(async {
-            let start = |address: Address| {
-                let (name, options) = (address.to_string(), self.options.clone());
-                Arc::new(Self::start(
-                    &name,
-                    Arc::new(address),
-                    options,
-                    self.executor.clone(),
-                )) as Arc<dyn Node>
-            };
-            former_primaries(&self.address, start).await
-        })
     }
 
     fn handshake_ended(&self) -> BoxFuture<'_, ()> {

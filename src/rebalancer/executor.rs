@@ -13,7 +13,6 @@ use crate::cluster::control::proposer;
 use crate::cluster::control::proposer::Vote;
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
-use crate::cluster::recovery::promotion::before_quarantine;
 use crate::error::{Error, NodeCause};
 use crate::proto::membership::cluster_name::origin;
 use crate::proto::membership::transition::{Action, Goal, Obstacle, Transition, WaitReason};
@@ -153,7 +152,7 @@ impl<'a> Executor<'a> {
             }
             driver::observe(&mut self.transition, &handles, &snapshot).await;
             self.await_lost_members(&snapshot);
-            match self.prepare_quarantines(&view, &handles, &snapshot).await {
+            match self.prepare_quarantines(&view, &snapshot).await {
                 Ok(None) => {}
                 Ok(Some(later)) => {
                     self.follow(later, &handles)?;
@@ -210,18 +209,13 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Stops former primaries (T9), and reads the views that a quarantine could overwrite (P10, T10,
-    /// T11). Returns a view that is later than `view`.
+    /// Reads the views that a quarantine could overwrite (P10, T10, T11). Returns a view that is later
+    /// than `view`.
     async fn prepare_quarantines(
         &mut self,
         view: &View,
-        handles: &[NodeHandle],
         snapshot: &ClusterSnapshot,
     ) -> Result<Option<View>, RebalanceError> {
-        // A joining node's former primaries may belong to another cluster.
-        if let Some(later) = before_quarantine(view, &handles[..view.len()], snapshot).await {
-            return Ok(Some(later));
-        }
         joining::check_stored_views(view, snapshot).await?;
         // A joining server may have been retired from an unrelated cluster.
         let later = snapshot

@@ -425,28 +425,6 @@ pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
     notice!("warning: the cluster's key_prefix \"{served}\" is not configured here; {RISK}");
 }
 
-/// A sentinel does not list the servers of its service.
-#[cfg(feature = "redis")]
-pub(crate) fn sentinel_refused(service: &str, reply: &str) {
-    const RISK: &str = "an old primary that still runs is not stopped, so a key can have two holders: use a Sentinel URL whose sentinel_user and sentinel_password allow SENTINEL MASTER and SENTINEL REPLICAS";
-    emit!(WARN, VIEW, event = "sentinel_refused", service = %Plain(service), reply = %Plain(reply), "a sentinel does not list the servers of its service; {RISK}");
-    notice!("warning: a sentinel does not list the servers of {service} ({reply}); {RISK}");
-}
-
-/// A server that a sentinel lists may be an old primary, and cannot be quarantined.
-pub(crate) fn old_primary_not_stopped(address: &str, error: &impl fmt::Display) {
-    const ADVICE: &str = "the wait restarts until it is repaired, demoted or shut down; keep a process waiting until then, or a key can have two holders";
-    emit!(WARN, VIEW, event = "old_primary_not_stopped", address = %Plain(address), error = %Plain(error), "a possible old primary cannot be stopped; {ADVICE}");
-    notice!("warning: {address} may be an old primary, and cannot be stopped ({error}); {ADVICE}");
-}
-
-/// A bootstrap has no file descriptors left to look for old primaries.
-pub(crate) fn failover_check_failed() {
-    const MESSAGE: &str = "cannot look for an old primary: too many open files; the wait restarts until this process can open more connections";
-    emit!(WARN, VIEW, event = "failover_check_failed", "{MESSAGE}");
-    notice!("warning: {MESSAGE}");
-}
-
 /// The cluster has another key prefix than the one that this router was given.
 pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
     emit!(ERROR, VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");

@@ -7,15 +7,14 @@ use std::time::{Duration, Instant};
 use ringlock::proto::membership::bootstrap::Goal;
 use ringlock::proto::membership::identity::stored_view;
 use ringlock::proto::membership::quarantine_record::QuarantineRecord;
-use ringlock::rebalancer::{Change, RaiseLimit};
+use ringlock::rebalancer::Change;
 use ringlock::{
-    Cause, Config, Error, Fence, Guard, Init, MemoryNode, NodeConfig, NodeErrorKind, Released,
-    Router, RouterBuilder,
+    Cause, Config, Error, Guard, Init, MemoryNode, NodeConfig, NodeErrorKind, Released, Router,
+    RouterBuilder,
 };
 use ringlock_test_support::sentinel::{SERVICE, Sentinel};
 use ringlock_test_support::{
-    MARGIN, RedisServer, TEST_TIMEOUT, hours_above, is_fence_of, ms, pause_since, until_ok,
-    wait_until,
+    MARGIN, RedisServer, TEST_TIMEOUT, is_fence_of, ms, until_ok, wait_until,
 };
 
 /// Longer than a failover takes on a busy machine.
@@ -373,13 +372,8 @@ fn the_guides_settings_are_a_configuration() {
     let cells = table.take_while(|line| line.starts_with('|'));
     let cells = cells.filter_map(|line| line.split('|').nth(1));
     let quoted = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
-    let (_, block) = guide.split_once("```text\nmin-replicas").unwrap();
-    let block = format!("min-replicas{}", block.split("```").next().unwrap());
-    let settings: Vec<&str> = quoted
-        .filter(|setting| setting.contains(' '))
-        .chain(block.lines())
-        .collect();
-    assert!(settings.len() > 5, "{settings:?}");
+    let settings: Vec<&str> = quoted.filter(|setting| setting.contains(' ')).collect();
+    assert!(settings.len() > 3, "{settings:?}");
 
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("guide.conf");
@@ -442,175 +436,6 @@ async fn a_process_that_finishes_a_force_on_the_new_primary_stops_the_old_one() 
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_sentinels_of_the_view_are_asked_although_they_were_silent_at_first() {
-    let watched = Watched::start(1);
-    let builder = || builder().configure(|config| config.router.max_ttl = ms(6_000));
-    let _first = holder_on_the_old_primary(&watched, builder().ttl(ms(6_000))).await;
-    let url = direct_url(&watched, &watched.replica);
-    assert!(watched.sentinels[0].process.freeze());
-    let rival = tokio::spawn(builder().node("a", url).connect());
-    wait_until(2 * TEST_TIMEOUT, "the bootstrap has begun", || {
-        !exists(&watched.replica, "ringlock!id")
-    });
-    assert!(watched.sentinels[0].process.thaw());
-    rival.await.unwrap().unwrap();
-    assert!(!exists(&watched.primary, "ringlock!id"), "both serve");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_old_primary_at_its_client_limit_delays_the_bootstrap() {
-    let watched = Watched::start(1);
-    let first = holder_on_the_old_primary(&watched, builder()).await;
-    let mut admin = watched.primary.client();
-    redis::cmd("AUTH").arg(PASSWORD).exec(&mut admin).unwrap();
-    let mut limit = |clients: u32| {
-        redis::cmd("CONFIG")
-            .arg("SET")
-            .arg("maxclients")
-            .arg(clients)
-            .exec(&mut admin)
-            .unwrap()
-    };
-    limit(1);
-    let (report, mut waits) = tokio::sync::mpsc::unbounded_channel();
-    let rival = builder()
-        .node("a", watched.url())
-        .on_progress(move |progress| {
-            if let ringlock::ConnectProgress::Waiting { remaining } = progress {
-                let _ = report.send(*remaining);
-            }
-        });
-    let mut rival = tokio::spawn(rival.connect());
-    let announced = waits.recv().await.unwrap();
-    assert!(
-        tokio::time::timeout(announced + ms(1_000), &mut rival)
-            .await
-            .is_err()
-    );
-    limit(100);
-    let second = granted(&rival.await.unwrap().unwrap(), "job").await;
-    assert!(first.remaining().is_zero() && second.fence() > first.fence());
-}
-
-/// The wait begins while the old primary is frozen, and no process is waiting when it resumes.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_wait_counts_from_a_demotion_that_no_process_has_seen() {
-    let watched = Watched::start(1);
-    let holder = builder().node("a", watched.url()).connect().await.unwrap();
-    holder.shutdown().await;
-    wait_for_replication(&watched);
-    let old_url = format!("{}?pass={PASSWORD}", watched.primary.url());
-    watched.primary.freeze();
-    let promoted = fact(&watched.replica, "tcp_port").unwrap();
-    let old_primary = || {
-        watched.sentinels[0]
-            .replicas()
-            .into_iter()
-            .find(|it| it["port"] != promoted)
-    };
-    wait_until(FAILOVER_TIMEOUT, "the failover has ended", || {
-        old_primary().is_some()
-    });
-    let interrupted = tokio::spawn(builder().node("a", watched.url()).connect());
-    wait_until(TEST_TIMEOUT, "the bootstrap has begun", || {
-        !exists(&watched.replica, "ringlock!id")
-    });
-    interrupted.abort();
-    assert!(interrupted.await.is_err());
-    watched.primary.thaw();
-    let holder = builder()
-        .init(Init::Never)
-        .node("a", old_url)
-        .connect()
-        .await
-        .unwrap();
-    let first = granted(&holder, "job").await;
-    tokio::time::timeout(FAILOVER_TIMEOUT, async {
-        // The extends fail once Sentinel has demoted the server.
-        while first.extend().await.is_ok() {
-            tokio::time::sleep(ms(50)).await;
-        }
-    })
-    .await
-    .unwrap();
-    let rival = builder().node("a", watched.url()).connect().await.unwrap();
-    let _second = granted(&rival, "job").await;
-    assert_eq!(first.remaining(), Duration::ZERO, "two hold it");
-}
-
-/// The sentinel cannot see that the old primary serves, so only the waiting process knows.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_restart_of_the_wait_is_kept_while_the_new_primary_rejects_writes() {
-    let mut watched = Watched::start(1);
-    let first = holder_on_the_old_primary(&watched, builder()).await;
-    let limit = ["SET", "maxclients", "1"];
-    redis::cmd("CONFIG")
-        .arg(&limit)
-        .exec(&mut admin(&watched.primary))
-        .unwrap();
-    let rival = builder().configure(|config| config.router.connect_timeout = ms(2_000));
-    let mut rival = tokio::spawn(rival.node("a", watched.url()).connect());
-    wait_until(TEST_TIMEOUT, "the bootstrap has begun", || {
-        !exists(&watched.replica, "ringlock!id")
-    });
-    require_replicas(&watched.replica, "1");
-    // The wait that the new primary has stored runs out.
-    let ended = tokio::time::timeout(MAX_TTL + ms(500), &mut rival).await;
-    assert!(ended.is_err(), "{ended:?}");
-    watched.primary.kill();
-    await_errors(&watched.replica, "NOREPLICAS");
-    require_replicas(&watched.replica, "0");
-    let _second = granted(&rival.await.unwrap().unwrap(), "job").await;
-    assert_eq!(first.remaining(), Duration::ZERO, "two hold it");
-}
-
-/// The lowest limits fail the connect, and the highest suffice for the check.
-#[cfg(feature = "cli")]
-#[tokio::test(flavor = "multi_thread")]
-async fn a_process_without_enough_file_descriptors_reports_the_failed_check() {
-    let watched = Watched::start(1);
-    let _holder = holder_on_the_old_primary(&watched, builder()).await;
-    let warns = |limit: u32| {
-        let script = format!("ulimit -n {limit}; exec \"$0\" exec --wait 1s other -- true");
-        let output = std::process::Command::new("sh")
-            .args(["-c", &script, env!("CARGO_BIN_EXE_ringlock")])
-            .env("RINGLOCK_NODES", watched.url())
-            .output()
-            .unwrap();
-        String::from_utf8_lossy(&output.stderr).contains("cannot look for an old primary")
-    };
-    assert!((9..20).any(warns));
-}
-
-#[cfg(feature = "cli")]
-#[tokio::test(flavor = "multi_thread")]
-async fn a_sentinel_that_refuses_the_login_during_a_bootstrap_is_reported() {
-    let watched = Watched::start(2);
-    let mut rotate = redis::cmd("ACL");
-    rotate.arg(&["SETUSER", "default", "resetpass", ">rotated"]);
-    rotate.exec(&mut watched.sentinels[1].client()).unwrap();
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_ringlock"))
-        .args([
-            "--nodes",
-            &watched.url(),
-            "exec",
-            "--wait",
-            "2s",
-            "job",
-            "--",
-            "true",
-        ])
-        .output()
-        .unwrap();
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        text.contains("a sentinel does not list the servers"),
-        "{text}"
-    );
-    assert!(!text.contains(SENTINEL_PASSWORD), "{text}");
-}
-
 #[cfg(feature = "cli")]
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_node_is_readmitted_through_a_url_with_the_sentinels_in_another_order() {
@@ -630,49 +455,6 @@ async fn an_empty_node_is_readmitted_through_a_url_with_the_sentinels_in_another
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
-}
-
-/// The server reports its role, but runs no script.
-#[cfg(feature = "cli")]
-#[tokio::test(flavor = "multi_thread")]
-async fn an_old_primary_that_reports_no_status_delays_the_bootstrap_and_is_named() {
-    let watched = Watched::start(1);
-    let _holder = holder_on_the_old_primary(&watched, builder()).await;
-    // Without these rights, Sentinel cannot demote it either.
-    redis::cmd("ACL")
-        .arg(&[
-            "SETUSER",
-            "default",
-            "-@scripting",
-            "-slaveof",
-            "-replicaof",
-        ])
-        .exec(&mut admin(&watched.primary))
-        .unwrap();
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let times = "ttl = \"1s\"\nmax_ttl = \"1s\"";
-    let text = format!(
-        "[router]\n{times}\n[[node]]\nname = \"a\"\nurl = \"{}\"",
-        watched.url()
-    );
-    std::fs::write(&file, text).unwrap();
-    let wait = format!("{}ms", (2 * MAX_TTL + ms(2_000)).as_millis());
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_ringlock"))
-        .arg("--config")
-        .arg(file.path())
-        .args(["exec", "--wait", &wait, "other", "--", "true"])
-        .output()
-        .unwrap();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    let port = fact(&watched.primary, "tcp_port").unwrap();
-    let warnings = stderr
-        .lines()
-        .filter(|it| it.contains("cannot be stopped") && it.contains(&port));
-    assert_eq!(
-        (output.status.code(), warnings.count()),
-        (Some(3), 1),
-        "{stderr}"
-    );
 }
 
 /// Returns the URL of `server` itself.
@@ -721,132 +503,6 @@ fn exists(server: &RedisServer, key: &str) -> bool {
     exists.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_old_primary_that_is_silent_at_first_is_stopped_during_the_wait() {
-    stops_a_silent_old_primary(false).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_follower_stops_the_old_primary_when_the_leader_has_died() {
-    stops_a_silent_old_primary(true).await;
-}
-
-async fn stops_a_silent_old_primary(leader_dies: bool) {
-    let watched = Watched::start(1);
-    let builder = || builder().configure(|config| config.router.max_ttl = ms(6_000));
-    let first = holder_on_the_old_primary(&watched, builder().ttl(ms(6_000))).await;
-    watched.primary.freeze();
-    let mut rival = tokio::spawn(builder().node("a", watched.url()).connect());
-    wait_until(TEST_TIMEOUT, "the bootstrap has begun", || {
-        !exists(&watched.replica, "ringlock!id")
-    });
-    if leader_dies {
-        rival.abort();
-        // It announces its wait after its first check.
-        let (announce, mut announced) = tokio::sync::mpsc::unbounded_channel();
-        let follower = builder().on_progress(move |_| _ = announce.send(()));
-        rival = tokio::spawn(follower.node("a", watched.url()).connect());
-        announced.recv().await.unwrap();
-    }
-    watched.primary.thaw();
-    // Half of the wait: the check at its end would come after Sentinel's demotion by default.
-    wait_until(ms(3_000), "the old primary is stopped", || {
-        !exists(&watched.primary, "ringlock!id")
-    });
-    let rival = rival.await.unwrap().unwrap();
-    let _second = granted(&rival, "job").await;
-    assert_eq!(first.remaining(), Duration::ZERO, "two hold it");
-}
-
-/// Raises the fences, and promotes a replica that has missed everything. Returns the raised fence.
-async fn raise_and_promote_an_empty_replica(watched: &Watched) -> Fence {
-    let router = builder().node("a", watched.url()).connect().await.unwrap();
-    let first = router.acquire("job").await.unwrap().fence();
-    let above = hours_above(first, 100);
-    let rebalancer = router.rebalancer();
-    let raised = rebalancer.raise_fences(above, RaiseLimit::OneYear, |_| {});
-    raised.await.unwrap();
-    router.shutdown().await;
-    fail_over_on_request(watched);
-    redis::cmd("FLUSHALL")
-        .exec(&mut admin(&watched.replica))
-        .unwrap();
-    above
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_epoch_of_the_old_primary_survives_the_promotion_of_a_lagging_replica() {
-    let watched = Watched::start(1);
-    let above = raise_and_promote_an_empty_replica(&watched).await;
-    let next = builder().node("a", watched.url()).connect().await.unwrap();
-    assert!(granted(&next, "job").await.fence() > above);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_epoch_of_an_old_primary_that_rejects_writes_survives_too() {
-    let mut watched = Watched::start(1);
-    let above = raise_and_promote_an_empty_replica(&watched).await;
-    require_replicas(&watched.primary, "1");
-    let next = tokio::spawn(
-        builder()
-            .node("a", watched.url())
-            .init(Init::Wait)
-            .connect(),
-    );
-    wait_until(TEST_TIMEOUT, "the bootstrap has begun", || {
-        exists(&watched.replica, "ringlock!m")
-    });
-    watched.primary.kill();
-    let next = next.await.unwrap().unwrap();
-    assert!(granted(&next, "job").await.fence() > above);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_epoch_of_the_old_primary_is_kept_until_the_new_one_accepts_writes() {
-    let mut watched = Watched::start(1);
-    let above = raise_and_promote_an_empty_replica(&watched).await;
-    require_replicas(&watched.primary, "1");
-    require_replicas(&watched.replica, "1");
-    let next = tokio::spawn(
-        builder()
-            .node("a", watched.url())
-            .init(Init::Wait)
-            .connect(),
-    );
-    await_errors(&watched.replica, "NOREPLICAS");
-    watched.primary.kill();
-    await_errors(&watched.replica, "NOREPLICAS");
-    // Other errors must not end the attempts either.
-    let set_right = |rule| {
-        redis::cmd("ACL")
-            .arg(&["SETUSER", "default", rule])
-            .exec(&mut admin(&watched.replica))
-            .unwrap();
-    };
-    set_right("-@scripting");
-    await_errors(&watched.replica, "NOPERM");
-    set_right("+@scripting");
-    require_replicas(&watched.replica, "0");
-    let next = next.await.unwrap().unwrap();
-    assert!(granted(&next, "job").await.fence() > above);
-}
-
-/// Waits until `server` has replied twice more with the error `code`.
-fn await_errors(server: &RedisServer, code: &str) {
-    let counter = format!("errorstat_{code}");
-    for _ in 0..2 {
-        let before = fact(server, &counter);
-        wait_until(TEST_TIMEOUT, code, || fact(server, &counter) != before);
-    }
-}
-
-fn require_replicas(server: &RedisServer, count: &str) {
-    redis::cmd("CONFIG")
-        .arg(&["SET", "min-replicas-to-write", count])
-        .exec(&mut admin(server))
-        .unwrap();
-}
-
 /// The connection of the bootstrapping router stays with the old primary.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bootstrap_that_a_failover_overtakes_ends_on_the_new_primary() {
@@ -887,24 +543,6 @@ async fn a_bootstrap_at_the_old_primarys_own_address_ends_on_the_new_primary() {
     assert!(!connect.is_finished());
     let _router = connect.await.unwrap().unwrap();
     assert!(exists(&watched.replica, "ringlock!id"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_router_that_the_sentinels_refuse_does_not_bootstrap_the_stopped_primary() {
-    let watched = Watched::start(1);
-    let _holder = holder_on_the_old_primary(&watched, builder()).await;
-    let url = format!("{}?pass={PASSWORD}", watched.primary.url());
-    let direct = builder().node("a", url).connect().await.unwrap();
-    let _rival = builder().node("a", watched.url()).connect().await.unwrap();
-    let began = Instant::now();
-    loop {
-        let error = direct.try_acquire("other").await.unwrap_err();
-        if error.to_string().contains("sentinel_password") {
-            break;
-        }
-        assert!(began.elapsed() < TEST_TIMEOUT, "{error}");
-        tokio::time::sleep(pause_since(began)).await;
-    }
 }
 
 #[cfg(feature = "cli")]
@@ -966,48 +604,4 @@ async fn follows_to_a_new_node(first: String, entry: String, url: String) {
     rebalancer.apply(&plan, |_| {}).await.unwrap();
     let guard = granted(&running, &key_of_a(&operator)).await;
     assert!(is_fence_of(&operator.view(), guard.fence()));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_silent_sentinel_does_not_slow_the_search_for_old_primaries() {
-    let watched = Watched::start(1);
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let last_host = format!(",{}/{SERVICE}", silent.local_addr().unwrap());
-    let url = watched.url().replace(&format!("/{SERVICE}"), &last_host);
-    let builder = builder().configure(|config| config.router.max_ttl = ms(6_000));
-    builder
-        .init(Init::Wait)
-        .node("a", url)
-        .connect()
-        .await
-        .unwrap();
-    silent.set_nonblocking(true).unwrap();
-    // With a timeout of 2 s each, three checks would fit between the first and the last.
-    let checks = silent.incoming().map_while(Result::ok).count();
-    assert!(checks > 5, "{checks}");
-}
-
-#[cfg(feature = "cli")]
-#[test]
-fn doctor_compares_the_replica_lag_with_the_failover_delay() {
-    let watched = Watched::start(1);
-    require_replicas(&watched.primary, "1");
-    for (delay, expected) in [
-        ("5000", "is 10 s, but down-after-milliseconds is 5000 ms"),
-        ("30000", "a primary that is cut off stops writing"),
-    ] {
-        redis::cmd("SENTINEL")
-            .arg(&["SET", SERVICE, "down-after-milliseconds", delay])
-            .exec(&mut watched.sentinels[0].client())
-            .unwrap();
-        let output = std::process::Command::new(env!("CARGO_BIN_EXE_ringlock"))
-            .args(["doctor", "--json"])
-            .env("RINGLOCK_NODES", watched.url())
-            .output()
-            .unwrap();
-        assert!(
-            String::from_utf8_lossy(&output.stdout).contains(expected),
-            "{output:?}"
-        );
-    }
 }

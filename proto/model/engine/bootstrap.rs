@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_proto::membership::bootstrap::{Bootstrap, History, Report, Step, StopReason};
-use ringlock_proto::membership::former_primary::was_bypassed;
+use ringlock_proto::membership::former_primary::was_stopped;
 use ringlock_proto::membership::identity::stored_view;
 use ringlock_proto::membership::quarantine_record::QuarantineRecord;
 use ringlock_proto::membership::token_clock;
@@ -18,7 +18,7 @@ use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{NodeStatus, Reply, Request};
 use ringlock_proto::time::Instant;
 
-use crate::engine::cluster::{earlier_view, home, home_of, member, name, nth_epoch};
+use crate::engine::cluster::{home, home_of, member, name, nth_epoch};
 use crate::engine::cow::Shared;
 use crate::engine::faults::{self, ask};
 use crate::engine::properties::{Claim, Seen};
@@ -129,6 +129,7 @@ impl Explored {
         starter.stage = match std::mem::replace(&mut starter.stage, Stage::Idle) {
             Stage::Idle => {
                 starter.tries += 1;
+                self.stop_replaced_server(world);
                 let (goal, servers) = self.goal(world, who).unwrap();
                 // D15: the abandoned nodes are stopped before the force begins.
                 let stopped = match self.source(who) {
@@ -196,11 +197,6 @@ impl Explored {
         if is_polled {
             self.poll_by_router(world);
         }
-        if (self.source(who), tries, run.nonces) == (Source::MeetsFormerPrimary, 1, 0) {
-            run.bootstrap
-                .learn(earlier_view(Source::MeetsFormerPrimary));
-        }
-        self.stop_replaced_server(world, &mut run.bootstrap);
         self.observe(world, (who, starter), &mut run);
         match run.bootstrap.next(fresh).unwrap() {
             Step::Adopt(view) => Stage::Over {
@@ -324,7 +320,7 @@ impl Explored {
             let epoch = format!("~{}~", self.first.id().epoch);
             status.nonce = Some(rival.replacen("~0~", &epoch, 1).into());
         }
-        if self.scenario.is(Mutant::FailbackIgnored) && was_bypassed(&status) {
+        if self.scenario.is(Mutant::FailbackIgnored) && was_stopped(&status) {
             status.nonce = Some("unmarked".into());
         }
         self.disguise_spare(&mut status);

@@ -202,7 +202,7 @@ pub(crate) fn earlier_view(source: Source) -> View {
             on_data_loss: OnDataLoss::Continue,
             ..ONE_NODE
         },
-        Source::EarlierSameCluster | Source::MeetsFormerPrimary => nodes(0..2),
+        Source::EarlierSameCluster => nodes(0..2),
         _ => ONE_NODE,
     };
     let nonces = plan.nonces(&plan, |_| EARLIER_NONCE.into());

@@ -9,8 +9,7 @@ use ringlock_proto::membership::decision::{
     self, Blocker, Caller, Decision, Document, ForceRequest, Knowledge, Observation, Start,
     conclude,
 };
-use ringlock_proto::membership::former_primary;
-use ringlock_proto::membership::identity::{AliasEvidence, leads_to_former_primary, rejects_alias};
+use ringlock_proto::membership::identity::{AliasEvidence, rejects_alias};
 use ringlock_proto::membership::quarantine_record::QuarantineRecord;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
@@ -171,7 +170,6 @@ impl Explored {
             Source::EarlierCluster
             | Source::EarlierClusterWithoutWait
             | Source::EarlierSameCluster => Some(Process::router(earlier_view(source))),
-            Source::MeetsFormerPrimary => Some(Process::router(stored(real)?)),
             Source::OutdatedView(plan) => stored(real)
                 .is_none()
                 .then(|| Process::running(earlier_view_of(plan), real, false)),
@@ -373,22 +371,6 @@ impl Explored {
                 };
                 let (node, evidence) = (member(view, 0)?, AliasEvidence::OfOtherNode);
                 rejects_alias(view, node, statuses.first(), Err(error), evidence)
-            }
-            SecondAddress::Refusing => {
-                let mut stopped = (*world.replaced.as_ref()?.0).clone();
-                let stop = former_primary::stop(&owner, "former")?;
-                assert_eq!(stopped.apply(at(world.tick), &stop), Reply::Done);
-                let at_alias = Some(&faults::status(&stopped));
-                rejects_alias(
-                    view,
-                    member(view, 0)?,
-                    at_alias,
-                    Err(NodeErrorKind::Denied),
-                    AliasEvidence::Verified,
-                ) || leads_to_former_primary(
-                    ("redis://a", at_alias),
-                    ("redis+sentinel://s/a", None),
-                ) && !self.scenario.is(Mutant::StoppedAliasTrusted)
             }
             SecondAddress::Slow | SecondAddress::Busy => {
                 let reply = if second == SecondAddress::Slow {

@@ -2,21 +2,19 @@
 
 use std::ops::Range;
 
-use ringlock_proto::membership::bootstrap::{Bootstrap, CheckResult, PromotionChecks};
 use ringlock_proto::membership::former_primary;
 use ringlock_proto::membership::placeholder::excluded_at;
 use ringlock_proto::membership::seal::{has_lineage, is_sealed};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::lock_table::LockTable;
-use ringlock_proto::node::message::{NodeState, NodeStatus, Reply, Request};
+use ringlock_proto::node::message::{NodeState, NodeStatus, Request};
 
-use crate::engine::bootstrap::latest_document;
 use crate::engine::cluster::{home_of, key, member};
 use crate::engine::cow::Shared;
 use crate::engine::faults;
 use crate::engine::network::Address;
 use crate::engine::properties::Seen;
-use crate::engine::scenario::{Loss, Mutant, Scenario, at, span, starter_clock};
+use crate::engine::scenario::{Loss, Mutant, Scenario, at};
 use crate::engine::world::{Explored, World};
 
 impl World {
@@ -54,28 +52,6 @@ impl World {
         }
     }
 
-    /// The owner fails over, or its old primary is demoted. An empty server stands for the replica.
-    pub(crate) fn fail_over_or_demote(&mut self) {
-        match &mut self.replaced {
-            Some(replaced) => *replaced = (Shared::new(LockTable::new("demoted")), self.tick),
-            None => self.fail_over(0),
-        }
-    }
-
-    /// Promotes and quarantines the owner's replica, or makes that server the owner.
-    pub(crate) fn promote_or_announce(&mut self) {
-        if let Some(promoted) = self.promoted.take() {
-            self.nodes[0] = promoted;
-            return;
-        }
-        let mut table = (*self.nodes[0]).clone();
-        table.delete(&key());
-        table.restart("run-2");
-        let stop = former_primary::stop(&faults::status(&table), "former").unwrap();
-        assert_eq!(table.apply(at(self.tick), &stop), Reply::Done);
-        self.promoted = Some(Shared::new(table));
-    }
-
     /// Exchanges the owner with its replaced server, if the message is one of client 0 to the
     /// owner. Returns whether it did.
     pub(crate) fn swap_replaced(&mut self, address: &Address) -> bool {
@@ -100,44 +76,16 @@ impl Explored {
         world.nodes[to].update(|table| drop(table.apply(at(0), &Request::Restamp { expected })));
     }
 
-    /// A starter quarantines the replaced server if it can find it, and tells `bootstrap`.
-    pub(crate) fn stop_replaced_server(&self, world: &mut World, bootstrap: &mut Bootstrap) {
-        let tick = world.tick;
-        let is_found = (self.scenario.finds_replaced_from).is_some_and(|from| tick >= from)
-            && !self.scenario.is(Mutant::ReplacedIgnored);
-        let Some((table, since)) = world.replaced.as_mut().filter(|_| is_found) else {
-            return;
-        };
-        let (scenario, status) = (&self.scenario, faults::status(table));
-        let mut result = CheckResult::default();
-        if status.nonce.is_none() {
-            let last_seen = (!scenario.is(Mutant::DemotionIgnored)).then(|| span(tick - *since));
-            result.last_seen.push(last_seen);
-        } else if scenario.loss == Some(Loss::SlowFormerPrimary) {
-            result.was_serving =
-                former_primary::may_serve(None) && !scenario.is(Mutant::SilentPrimaryIgnored);
-            world.replaced = None;
-        } else if scenario.loss == Some(Loss::FailoverAndFailedCheck) {
-            result.is_incomplete = !scenario.is(Mutant::FailedCheckIgnored);
-            world.replaced = None;
-        } else {
-            result.was_serving = former_primary::may_serve(Some(&status));
-            if result.was_serving {
-                let stop = former_primary::stop(&status, "former").unwrap();
-                table.update(|table| drop(table.apply(at(tick), &stop)));
-            } else if former_primary::was_stopped(&status)
-                && !scenario.is(Mutant::StoppedServerIgnored)
-                && let Reply::PriorState(prior) = faults::ask(table, at(tick), &Request::PriorState)
-            {
-                result.quarantined_for = prior.quarantined_for;
-            }
-            if !scenario.is(Mutant::FormerPrimaryViewIgnored) {
-                result.view = latest_document([&**table].into_iter());
-            }
+    /// A starter leaves a replaced server that it is connected to, and quarantines it (C16).
+    pub(crate) fn stop_replaced_server(&self, world: &mut World) {
+        let is_found = self.scenario.finds_replaced && !self.scenario.is(Mutant::ReplacedIgnored);
+        if let Some((table, _)) = world.replaced.as_mut().filter(|_| is_found)
+            && let status = faults::status(table)
+            && status.served().is_some()
+        {
+            let stop = former_primary::stop(&status, "former");
+            table.update(|table| drop(table.apply(at(world.tick), &stop)));
         }
-        // A starter may have paused before any step, so each check counts as its first.
-        let now = starter_clock(tick);
-        PromotionChecks::default().record(bootstrap, result, now, now);
     }
 
     /// The view that a mutant proposes instead of an exclusion: it admits the new server

@@ -40,9 +40,6 @@ pub(crate) enum Loss {
     Evict,
     /// A failover, and then one back to the old primary, which has kept running.
     Failback,
-    /// A replica is promoted before Sentinel announces it, and a process mistakes it for a former
-    /// primary. Later it takes the owner's place.
-    UnannouncedPromotion,
     /// The server stops, and its address moves to a spare that a failed change has quarantined at
     /// the start.
     QuarantinedSpare,
@@ -55,14 +52,6 @@ pub(crate) enum Loss {
     /// A replica without the entries takes the owner's place. The owner's server keeps running, and
     /// client 0 stays connected to it.
     Failover,
-    /// Like `Failover`, but the replica has missed a change that raised `max_ttl`.
-    LaggingReplica,
-    /// Like `Failover`, but the old primary reports only its role, and is demoted after that.
-    SlowFormerPrimary,
-    /// Like `Failover`, but the last check before the demotion fails on the starter's machine.
-    FailoverAndFailedCheck,
-    /// A failover. Sentinel demotes the old primary at any later time, which erases its nonce.
-    FailoverAndDemotion,
     /// Like `Failover`, but an empty server replaces the owner.
     Replacement,
     /// Another incarnation with every write, which a process may re-stamp.
@@ -130,9 +119,6 @@ pub(crate) enum Source {
     EarlierClusterWithoutWait,
     /// Like `EarlierCluster`, but that cluster had the same two nodes and times.
     EarlierSameCluster,
-    /// A process that bootstraps the latest stored view. During its first attempt, a former primary has
-    /// a snapshot from before the cluster was recreated at a lower epoch.
-    MeetsFormerPrimary,
     /// A configuration file.
     File(Plan),
     /// Like `File`, but the process read the first view before the servers lost it.
@@ -253,8 +239,8 @@ pub(crate) struct Scenario {
     pub(crate) has_retired: bool,
     /// Whether client 0 has confirmed the first view at tick 0, as an earlier attempt would.
     pub(crate) is_confirmed: bool,
-    /// The tick from which starters can find and reach a replaced server, if they ever can.
-    pub(crate) finds_replaced_from: Option<u8>,
+    /// Whether starters come from a replaced server, which they stop.
+    pub(crate) finds_replaced: bool,
     /// Nodes whose wall clocks are years behind.
     pub(crate) slow_clocks: &'static [usize],
     /// Whether the coordinators remember an epoch far above that of the cluster.
@@ -536,18 +522,8 @@ pub(crate) enum Mutant {
     NoViewLeaseInRestart,
     /// The wait of a first bootstrap leaves out `view_lease`.
     NoViewLeaseInFirstStart,
-    /// A bootstrap does not stop a replaced server that it can reach.
+    /// A router does not stop a replaced server that it leaves.
     ReplacedIgnored,
-    /// A bootstrap does not wait for a replaced server that another process has stopped.
-    StoppedServerIgnored,
-    /// A bootstrap assumes that a former primary serves no view if its STATUS fails.
-    SilentPrimaryIgnored,
-    /// A bootstrap assumes that there is no former primary if it could not look for one.
-    FailedCheckIgnored,
-    /// A bootstrap does not ask the sentinels when a former primary was demoted.
-    DemotionIgnored,
-    /// A bootstrap stops a former primary, but does not read its view.
-    FormerPrimaryViewIgnored,
     /// A bootstrap counts the quarantine of a former primary that is the node again.
     FailbackIgnored,
     /// A bootstrap counts the time that a spare spent in quarantine before it became the node.
@@ -602,8 +578,6 @@ pub(crate) enum Mutant {
     ConfiguredNodesIgnored,
     /// A process uses a configured address without asking the view's.
     AliasTrusted,
-    /// A router keeps an alias that once led to the member, although that server was stopped since.
-    StoppedAliasTrusted,
     /// A process takes a refused login at the view's address to mean that nothing runs there.
     RefusalTakenForSilence,
     /// A bootstrap does not wait for the reply of a configured node outside its view.
@@ -623,8 +597,6 @@ pub(crate) enum SecondAddress {
     InView,
     /// It is the view's address, which has another password. A tunnel leads to another node.
     OtherPassword,
-    /// It is the view's Sentinel address, which refuses the process. T9 has stopped the other server.
-    Refusing,
     /// It is configured under another name, and replies later than the members.
     Slow,
     /// It is configured under another name, and accepts no more clients.

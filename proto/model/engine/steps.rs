@@ -6,9 +6,7 @@ use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::Reply;
 
 use crate::engine::client::{Client, Op};
-use crate::engine::cluster::ONE_NODE;
 use crate::engine::cluster::earlier_view;
-use crate::engine::cluster::earlier_view_of;
 use crate::engine::cluster::{SECOND_NONCE, key};
 use crate::engine::cow::Shared;
 use crate::engine::faults;
@@ -283,20 +281,12 @@ impl Explored {
             Some(Loss::Flush | Loss::Promote) => {
                 world.nodes[to] = Shared::new(LockTable::new("run-1"));
             }
-            Some(Loss::Failover | Loss::SlowFormerPrimary | Loss::FailoverAndFailedCheck) => {
-                world.fail_over(to);
-            }
+            Some(Loss::Failover) => world.fail_over(to),
             Some(Loss::QuarantinedSpare | Loss::OutdatedSpare) => world.nodes[to] = self.spare(to),
-            Some(Loss::UnannouncedPromotion) => world.promote_or_announce(),
-            Some(Loss::FailoverAndDemotion) => world.fail_over_or_demote(),
             Some(Loss::Failback) => world.fail_over_or_back(),
             Some(Loss::Replacement) => {
                 world.fail_over(to);
                 world.nodes[to] = Shared::new(LockTable::new("run-2"));
-            }
-            Some(Loss::LaggingReplica) => {
-                world.fail_over(to);
-                world.nodes[to] = faults::restored(&earlier_view_of(ONE_NODE));
             }
             Some(Loss::Durable) => world.nodes[to].update(|table| {
                 table.restart("run-2");

@@ -68,8 +68,6 @@ pub(crate) struct World {
     pub(crate) copies: Vec<Option<Shared<LockTable>>>,
     /// The owner's previous server, which still runs, and the tick of the failover.
     pub(crate) replaced: Option<(Shared<LockTable>, u8)>,
-    /// The owner's promoted replica, to which no address leads yet.
-    pub(crate) promoted: Option<Shared<LockTable>>,
     /// Each node's history, in scenarios where starters read data ages.
     pub(crate) memories: Vec<Memory>,
     /// Nodes where client 0's lease was released by force, as a bit mask.
@@ -216,7 +214,6 @@ impl Model for Explored {
                 Vec::new()
             },
             replaced: None,
-            promoted: None,
             forced: 0,
             renewals: 0,
             quarantined_at: None,
@@ -417,9 +414,6 @@ impl Explored {
                 }
                 Some(
                     Loss::Failover
-                    | Loss::LaggingReplica
-                    | Loss::SlowFormerPrimary
-                    | Loss::FailoverAndFailedCheck
                     | Loss::Replacement
                     | Loss::QuarantinedSpare
                     | Loss::OutdatedSpare
@@ -428,11 +422,6 @@ impl Explored {
                 ) if world.losses < scenario.losses
                     && is_losable
                     && faults::serves(table, initial_epoch) =>
-                {
-                    acts.push(Act::Lose(to, Entries::Gone));
-                }
-                Some(Loss::UnannouncedPromotion | Loss::FailoverAndDemotion)
-                    if world.losses < scenario.losses =>
                 {
                     acts.push(Act::Lose(to, Entries::Gone));
                 }

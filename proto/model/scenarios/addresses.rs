@@ -11,7 +11,7 @@ pub(crate) const OUTDATED_ALIAS: Scenario = Scenario {
     name: "an empty server at an outdated address",
     nodes: 2,
     loss: Some(Loss::Replacement),
-    finds_replaced_from: None,
+    finds_replaced: false,
     horizon: 3,
     prompt: &[0, 1],
     starters: &[1],
@@ -25,13 +25,6 @@ pub(crate) const OUTDATED_ALIAS: Scenario = Scenario {
 pub(crate) const OUTDATED_PASSWORD: Scenario = Scenario {
     name: "an outdated address and password",
     sources: &[Source::TwoAddresses(SecondAddress::OtherPassword)],
-    ..OUTDATED_ALIAS
-};
-
-/// A router addresses a stopped primary directly, and cannot log in to the sentinels.
-pub(crate) const STOPPED_ALIAS: Scenario = Scenario {
-    name: "a stopped primary at a direct address",
-    sources: &[Source::TwoAddresses(SecondAddress::Refusing)],
     ..OUTDATED_ALIAS
 };
 
@@ -52,7 +45,6 @@ pub(crate) const MOVED_AND_BUSY: Scenario = Scenario {
 each_holds! {
     an_outdated_alias_breaks_no_claim: OUTDATED_ALIAS,
     an_outdated_password_breaks_no_claim: OUTDATED_PASSWORD,
-    a_stopped_alias_breaks_no_claim: STOPPED_ALIAS,
     a_slow_moved_node_breaks_no_claim: MOVED_AND_SLOW,
     a_busy_moved_node_breaks_no_claim: MOVED_AND_BUSY,
 }

@@ -69,7 +69,7 @@ pub(crate) const REPLACED_AND_FORGOTTEN: Scenario = Scenario {
     ..FAILOVER_AND_LOSS
 };
 
-/// The only node fails over, and its sentinels name the old primary.
+/// The only node's address moves to its replica.
 pub(crate) const FAILOVER_OF_ONE: Scenario = Scenario {
     name: "failover of the only node",
     nodes: 1,
@@ -79,42 +79,8 @@ pub(crate) const FAILOVER_OF_ONE: Scenario = Scenario {
     losable: &[0],
     starters: &[1, 1],
     prompt: &[],
-    finds_replaced_from: Some(0),
+    finds_replaced: true,
     ..FAILOVER_AND_LOSS
-};
-
-/// The old primary cannot be reached at first. One starter stops it later, and may pause before it
-/// has restarted the other one's wait.
-pub(crate) const STOPPED_LATE: Scenario = Scenario {
-    name: "the old primary is stopped late",
-    horizon: 3,
-    prompt: &[0],
-    finds_replaced_from: Some(1),
-    ..FAILOVER_OF_ONE
-};
-
-/// The old primary is found late, and is too slow to be stopped.
-pub(crate) const NEVER_STOPPED: Scenario = Scenario {
-    name: "the old primary cannot be stopped",
-    loss: Some(Loss::SlowFormerPrimary),
-    starters: &[1],
-    ..STOPPED_LATE
-};
-
-/// The starter has no file descriptor to look for the old primary.
-pub(crate) const FAILED_CHECK: Scenario = Scenario {
-    name: "the check for an old primary fails",
-    loss: Some(Loss::FailoverAndFailedCheck),
-    ..NEVER_STOPPED
-};
-
-/// The old primary is demoted while no starter is checking it, or before the one that has stopped it
-/// has restarted the other one's wait.
-pub(crate) const DEMOTED_UNSEEN: Scenario = Scenario {
-    name: "the old primary is demoted unseen",
-    loss: Some(Loss::FailoverAndDemotion),
-    losses: 2,
-    ..STOPPED_LATE
 };
 
 /// The new primary dies, and Sentinel promotes the stopped one again before it has demoted it.
@@ -128,16 +94,6 @@ pub(crate) const FAILBACK: Scenario = Scenario {
     sources: &[Source::Memory, Source::File(ONE_NODE)],
     coverage: &[Seen::Moved],
     ..FAILOVER_OF_ONE
-};
-
-/// The promoted replica spends time in quarantine while the old primary still grants locks.
-pub(crate) const UNANNOUNCED: Scenario = Scenario {
-    name: "a promotion that is announced late",
-    loss: Some(Loss::UnannouncedPromotion),
-    attempts: [1, 1],
-    starters: &[1],
-    sources: &[Source::File(ONE_NODE)],
-    ..FAILBACK
 };
 
 /// The only server restarts empty. One process remembers the cluster, and another has a file
@@ -361,14 +317,8 @@ each_holds! {
     a_failover_of_the_only_node_breaks_no_claim: FAILOVER_OF_ONE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_first_start_after_a_replacement_breaks_no_claim: REPLACED_AND_FORGOTTEN,
-    a_late_stop_of_the_old_primary_breaks_no_claim: STOPPED_LATE,
     #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
     a_failback_breaks_no_claim: FAILBACK,
-    a_slow_old_primary_breaks_no_claim: NEVER_STOPPED,
-    a_failed_check_breaks_no_claim: FAILED_CHECK,
-    #[ignore = "long: scripts/model.sh; the mutants of this scenario are not ignored"]
-    an_unseen_demotion_breaks_no_claim: DEMOTED_UNSEEN,
-    a_late_announcement_breaks_no_claim: UNANNOUNCED,
     a_shorter_max_ttl_breaks_no_claim: STALE_FILE,
     a_shorter_max_ttl_at_a_snapshot_breaks_no_claim: STALE_FILE_ALONE,
     one_url_breaks_no_claim: ONE_URL,

@@ -51,7 +51,7 @@ pub(crate) const BASE: Scenario = Scenario {
     has_data_ages: false,
     has_retired: false,
     is_confirmed: false,
-    finds_replaced_from: None,
+    finds_replaced: false,
     slow_clocks: &[],
     raises: false,
     is_prepared: false,

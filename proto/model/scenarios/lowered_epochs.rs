@@ -45,17 +45,6 @@ pub(crate) const EARLIER_SNAPSHOT: Scenario = Scenario {
     ..ONE_URL_ALONE
 };
 
-/// A former primary has a snapshot with another key prefix, and both members have the current view.
-pub(crate) const SNAPSHOT_ON_FORMER_PRIMARY: Scenario = Scenario {
-    name: "a former primary has an earlier cluster",
-    nodes: 2,
-    max_ttl: 1,
-    ttl: 1,
-    starters: &[2],
-    sources: &[Source::MeetsFormerPrimary],
-    ..RESUMED_WITH_OTHER_PREFIX
-};
-
 /// Two routers resume with `on_data_loss = "continue"`, and one takes over the other's bootstrap.
 pub(crate) const RESUMED_WITHOUT_WAIT: Scenario = Scenario {
     name: "two resumed routers would not wait",
@@ -119,7 +108,6 @@ each_holds! {
     an_old_view_of_the_same_cluster_needs_no_safeguard: OLD_VIEW_IGNORED,
     an_old_view_of_the_same_cluster_breaks_no_claim: OLD_VIEW_RETURNS,
     an_old_view_that_a_new_process_finds_breaks_no_claim: OLD_VIEW_FOUND,
-    a_former_primarys_snapshot_breaks_no_claim: SNAPSHOT_ON_FORMER_PRIMARY,
     resumed_routers_without_a_wait_break_no_claim: RESUMED_WITHOUT_WAIT,
     voters_that_restart_after_a_raise_break_no_claim: RESTARTED_AFTER_RAISE,
     a_resumed_router_with_a_shorter_ttl_breaks_no_claim: RESUMED_WITH_SHORTER_TTL,

@@ -79,18 +79,6 @@ pub(crate) const REFERRED_DURING_CONNECT: Scenario = Scenario {
     ..LOST_DURING_CONNECT
 };
 
-/// The promoted replica and the file both have an outdated `max_ttl`. Only the old primary has the
-/// current one.
-pub(crate) const LAGGING_REPLICA: Scenario = Scenario {
-    name: "a promoted replica missed a change",
-    loss: Some(Loss::LaggingReplica),
-    finds_replaced_from: Some(0),
-    starters: &[2],
-    sources: &[Source::File(ONE_NODE)],
-    coverage: &[Seen::GrantedByReplaced, Seen::Moved],
-    ..REFERRED_DURING_CONNECT
-};
-
 /// Like `LOST_DURING_CONNECT`, but the server loads a snapshot from before the epoch decreased.
 pub(crate) const SNAPSHOT_DURING_CONNECT: Scenario = Scenario {
     name: "an earlier cluster during a connect",
@@ -192,7 +180,6 @@ pub(crate) const FORCED_WITHOUT_VIEW: Scenario = Scenario {
 };
 
 each_holds! {
-    a_lagging_replica_breaks_no_claim: LAGGING_REPLICA,
     a_referral_during_a_connect_breaks_no_claim: REFERRED_DURING_CONNECT,
     a_snapshot_during_a_connect_breaks_no_claim: SNAPSHOT_DURING_CONNECT,
     a_force_on_an_empty_node_breaks_no_claim: FORCED_WITHOUT_VIEW,

@@ -145,7 +145,7 @@ impl Client {
             operation
                 .view_nodes
                 .confirmations
-                .record(from, operation.t0);
+                .record(from, operation.t0, || Instant::MAX);
         }
         let stale = match &answer {
             Ok(Reply::Stale(serving)) => Some(*serving),

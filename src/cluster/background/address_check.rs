@@ -71,12 +71,11 @@ async fn check(
     if action == AddressAction::Leave
         && let Ok(Reply::Status(old)) = fan_out::ask(&*handle.node, Request::Status).await
         && old.served() == Some(view.id())
-        && let Some(stop) = former_primary::stop(&old, &fresh_nonce())
     {
         events::address_moved(&handle.name);
         // The quarantine also makes the old primary's other clients leave. If it fails, they rely on
         // their own checks.
-        let _ = fan_out::ask(&*handle.node, stop).await;
+        let _ = fan_out::ask(&*handle.node, former_primary::stop(&old, &fresh_nonce())).await;
         handle.node.reconnect_if_older(clock::now());
         history = AddressHistory::default();
     }
@@ -96,9 +95,8 @@ async fn stop_former_primary(nodes: &ViewNodes, node: NodeIndex) {
         && found
             .iter()
             .any(|it| is_former_primary(&nodes.view, node, &it.view, status))
-        && let Some(stop) = former_primary::stop(status, &fresh_nonce())
     {
         events::address_returned(&handle.name);
-        let _ = fan_out::ask(&*other, stop).await;
+        let _ = fan_out::ask(&*other, former_primary::stop(status, &fresh_nonce())).await;
     }
 }

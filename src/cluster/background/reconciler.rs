@@ -72,7 +72,6 @@ use crate::proto::membership::failover::{Outcome, Round};
 
 use crate::cluster::background::refresh::RefreshSignal;
 use crate::cluster::control::proposer::Vote;
-use crate::cluster::recovery::promotion::before_quarantine;
 use crate::cluster::registry::NodeRegistry;
 
 use crate::cluster::background::restart_task::RestartTask;
@@ -393,13 +392,6 @@ impl Reconciler {
         // record the view on the server (T2), and other processes would then trust it.
         if known.is_for_force && snapshot.newest().is_none() {
             return Ok(NextStep::default());
-        }
-        // T9: stop former primaries first. A later bootstrap counts the time in quarantine toward
-        // its wait, which is only safe if they granted nothing during that time.
-        if let Some(later) =
-            before_quarantine(&view_nodes.view, view_nodes.handles(), snapshot).await
-        {
-            return self.follow(later);
         }
         transition.set_foreign_views(surveyor.survey.foreign_views(view)?);
         if snapshot.can_vote(&view_nodes.view) {

@@ -17,12 +17,12 @@ use crate::clock;
 use crate::cluster::control::fan_out::{self, await_handshake};
 use crate::config::{ConfigError, OnDataLoss};
 use crate::node::wait_queue::WaitQueues;
-use crate::node::{Interest, Node, OtherPrimaries, RecallSink, ReplyTo, Watch};
+use crate::node::{Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::Reached;
 use crate::proto::membership::identity::{
-    AliasEvidence, are_from_one_server, differing_databases, identifies, is_listed,
-    names_sentinels, rejects_alias,
+    AliasEvidence, are_from_one_server, bypasses_sentinels, differing_databases, identifies,
+    is_listed, rejects_alias,
 };
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::proof::Doubt;
@@ -122,8 +122,7 @@ impl AliasedNode {
     ) -> Result<bool, ConfigError> {
         let was_direct = self.is_direct();
         let (alias, member) = (self.alias.address(), view.member(node));
-        // Y6: only the view's sentinels can prove the server, so they are used if they lead anywhere.
-        let bypasses_sentinels = names_sentinels(&member.address) && !names_sentinels(&alias);
+        let bypasses_sentinels = bypasses_sentinels(&alias, &member.address);
         if status.is_some_and(|status| is_listed(view, node, status)) {
             let mut evidence = self.evidence.lock();
             *evidence = evidence.after_listed_answer(!was_direct);
@@ -270,18 +269,6 @@ impl Node for AliasedNode {
 
     fn uptime_if_durable(&self) -> BoxFuture<'_, Option<Duration>> {
         self.current().uptime_if_durable()
-    }
-
-    fn other_primaries(&self) -> BoxFuture<'_, OtherPrimaries> {
-        Box::pin(async {
-            // Either address may name the sentinels that know those servers.
-            let own = self.current().other_primaries();
-            let Some(direct) = self.unused_direct() else {
-                return own.await;
-            };
-            let (own, direct) = tokio::join!(own, direct.other_primaries());
-            own.merge(direct)
-        })
     }
 
     fn handshake_ended(&self) -> BoxFuture<'_, ()> {

@@ -9,10 +9,9 @@ use futures_util::future::join_all;
 
 use crate::clock;
 use crate::cluster::background::timing::idle_interval;
-use crate::cluster::control::fan_out::{self, ask_all, send_all};
+use crate::cluster::control::fan_out::{self, ask_all, await_handshake, send_all};
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::NodeHandle;
-use crate::cluster::recovery::promotion::{PromotionWatch, Stop};
 use crate::cluster::registry::NodeRegistry;
 use crate::cluster::startup::progress::Listener;
 use crate::error::{Error, NodeCause};
@@ -82,7 +81,7 @@ pub(crate) async fn run(
     servers: &[NodeHandle],
     registry: &NodeRegistry,
     caller: BootstrapCaller<'_>,
-    mut on_wait: impl FnMut(Duration),
+    on_wait: impl FnMut(Duration),
 ) -> Result<Outcome, Error> {
     let statuses: Vec<_> = start
         .servers
@@ -104,40 +103,21 @@ pub(crate) async fn run(
     // Reuse the caller's fresh statuses. No view is sent before a later poll that also reads each
     // server's history.
     bootstrap.observe(now, now, clock::wall(), first_reports);
-    let mut promotions = PromotionWatch::new(servers);
-    promotions.check(&mut bootstrap, Stop::All).await;
-    loop {
-        let outcome = take_steps(
-            &mut bootstrap,
-            &mut promotions,
-            registry,
-            &caller,
-            &mut on_wait,
-        )
-        .await?;
-        let now = clock::now();
-        if !promotions.checks.must_retry(&bootstrap, now) {
-            return Ok(outcome);
-        }
-        promotions
-            .sleep_until(&mut bootstrap, now + POLL_INTERVAL)
-            .await;
-    }
+    take_steps(&mut bootstrap, servers, registry, &caller, on_wait).await
 }
 
 /// Carries out the steps of `bootstrap` until it ends or a request fails.
 async fn take_steps(
     bootstrap: &mut Bootstrap,
-    promotions: &mut PromotionWatch<'_>,
+    servers: &[NodeHandle],
     registry: &NodeRegistry,
     caller: &BootstrapCaller<'_>,
     mut on_wait: impl FnMut(Duration),
 ) -> Result<Outcome, Error> {
-    let servers = promotions.servers;
-    let mut is_promotion_checked = false;
+    let mut has_reconnected = false;
     loop {
         let step = bootstrap.next(fresh_nonce)?;
-        is_promotion_checked &= matches!(step, Step::Observe | Step::Adopt(_));
+        has_reconnected &= matches!(step, Step::Observe | Step::Adopt(_));
         let wait_until = match step {
             Step::Observe => None,
             Step::Wait(until) => Some(until),
@@ -154,9 +134,14 @@ async fn take_steps(
                 }
                 continue;
             }
-            Step::Adopt(_) if !is_promotion_checked && !bootstrap.is_waived() => {
-                is_promotion_checked = true;
-                promotions.follow(bootstrap, registry).await?;
+            // C16: the last poll must reach the servers that the addresses lead to after the wait.
+            Step::Adopt(_) if !has_reconnected && !bootstrap.is_waived() => {
+                has_reconnected = true;
+                let now = clock::now();
+                servers
+                    .iter()
+                    .for_each(|it| _ = it.node.reconnect_if_older(now));
+                join_all(servers.iter().map(|it| await_handshake(&*it.node))).await;
                 None
             }
             Step::Adopt(view) => {
@@ -177,7 +162,7 @@ async fn take_steps(
                 on_wait(remaining);
             }
             let wake_at = next_poll(bootstrap, caller, now);
-            promotions.sleep_until(bootstrap, wake_at.min(until)).await;
+            clock::sleep_until(wake_at.min(until)).await;
         }
         if let Err(failed) = observe(bootstrap, servers).await {
             // A server that does not answer now may answer before the wait is over.

@@ -87,7 +87,7 @@ impl<'a> Surveyor<'a> {
 
     /// Returns the nodes of `start`.
     pub(crate) fn handles(&self, start: &Start) -> Vec<NodeHandle> {
-        // Since their poll, the seeds may have learned their sentinels from the view (T9).
+        // Since their poll, the seeds may have learned their sentinels from the view (Y6).
         let seeds = self.registry.seeds();
         let later = self.snapshots.range(Group::Members..).rev();
         let polled = later.flat_map(|(_, it)| &it.handles).chain(&seeds);

@@ -78,7 +78,7 @@ impl FirstStep {
         registry: &Arc<NodeRegistry>,
         executor: &Executor,
     ) -> Option<Self> {
-        // Without a vote, a quarantine needs the reconciler's precautions (T9, T11).
+        // Without a vote, a quarantine needs the reconciler's precautions (T11).
         let is_out_of_service = members.answers().any(|(_, it)| it.served().is_none());
         if !members.can_vote(view) || !is_out_of_service && !may_move_keys(view, &members) {
             return None;

@@ -8,7 +8,6 @@ pub(crate) mod cluster;
 pub(crate) mod data_age;
 pub(crate) mod error;
 pub(crate) mod exchange;
-pub(crate) mod former_primaries;
 pub(crate) mod handshake;
 pub(crate) mod locators;
 mod login;

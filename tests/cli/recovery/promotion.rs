@@ -8,8 +8,7 @@ use ringlock_test_support::{RedisCluster, RedisServer};
 use serde_json::Value;
 
 use crate::support::operator::succeed;
-use crate::support::testbed::{JOINT, SHORT};
-use crate::support::testbed::{Job, Testbed, until};
+use crate::support::testbed::{SHORT, Testbed, until};
 
 /// Starts a primary, and `replicas` replicas that are in sync with it.
 fn replicated(replicas: usize) -> (RedisServer, Vec<RedisServer>) {
@@ -53,98 +52,6 @@ fn check(testbed: &Testbed) -> Value {
         .find(|check| check["check"] == "failover")
         .unwrap()
         .clone()
-}
-
-#[track_caller]
-fn assert_warns(testbed: &Testbed, expected: &str) {
-    let check = check(testbed);
-    assert_eq!(check["verdict"], "warn", "{check}");
-    assert!(
-        check["detail"].as_str().unwrap().contains(expected),
-        "{check}"
-    );
-    let remedy = check["remedy"].as_str().unwrap();
-    for setting in ["min-replicas-to-write", "min-replicas-max-lag"] {
-        assert!(remedy.contains(setting), "{check}");
-    }
-}
-
-#[test]
-fn doctor_warns_from_half_of_the_nodes_on() {
-    let (first, _first_replicas) = replicated(1);
-    let (second, _second_replicas) = replicated(1);
-    let servers = vec![first, second, RedisServer::start(), RedisServer::start()];
-    let testbed = Testbed::from_servers(servers, 1);
-    let with = |nodes: &[usize]| {
-        let urls: Vec<String> = nodes.iter().map(|&at| testbed.servers[at].url()).collect();
-        testbed.configure(&urls, 1, "");
-        &testbed
-    };
-    assert_eq!(check(with(&[2, 3]))["verdict"], "ok");
-    assert_eq!(check(with(&[0, 2, 3]))["verdict"], "ok");
-    assert_warns(with(&[0]), "1 of 1 nodes");
-    assert_warns(with(&[0, 2]), "one promotion can give a key two holders");
-    assert_warns(with(&[0, 1, 2]), "if 2 nodes have an old primary");
-    assert_warns(with(&[0, 1, 2, 3]), "2 of 4 nodes");
-    limit_writes(&testbed.servers[0], 1, 10);
-    assert_warns(with(&[0, 1, 2]), "1 of 3 nodes");
-    limit_writes(&testbed.servers[1], 1, 10);
-    assert_eq!(check(with(&[0, 1, 2]))["verdict"], "ok");
-}
-
-#[test]
-fn the_settings_that_doctor_accepts_stop_a_primary_that_loses_one_replica() {
-    let (primary, replicas) = replicated(2);
-    let testbed = Testbed::from_servers(vec![primary], 1);
-    testbed.configure(&testbed.urls(), 1, &SHORT.replace("1s", "3s"));
-    let primary = &testbed.servers[0];
-    assert_warns(&testbed, "a: min-replicas-to-write is 0, not 2");
-    limit_writes(primary, 1, 3);
-    assert_warns(&testbed, "a: min-replicas-to-write is 1, not 2");
-    limit_writes(primary, 2, 0);
-    assert_warns(&testbed, "a: min-replicas-max-lag is 0");
-    limit_writes(primary, 2, 3);
-    assert_eq!(check(&testbed)["verdict"], "ok");
-
-    let holder = Job::start(&testbed, &["k", "--ttl", "3s"], "echo held; sleep 60");
-    assert_eq!(holder.first, "held");
-    // As in a partition, the connection stays open and the replica falls silent.
-    replicas[0].freeze();
-    let run = holder.end(false);
-    assert_eq!(run.code, 7, "{run:?}");
-    let run = testbed.run(&["exec", "other", "-n", "--", "true"]);
-    assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.stderr.contains("NOREPLICAS"), "{run:?}");
-    replicas[0].thaw();
-}
-
-#[test]
-fn doctor_does_not_trust_settings_that_it_cannot_read() {
-    let (primary, _replicas) = replicated(1);
-    limit_writes(&primary, 1, 10);
-    primary.set_user("default", &["-config"]);
-    primary.set_user("ringlock", &["-config"]);
-    assert_warns(
-        &Testbed::from_servers(vec![primary], 1),
-        "min-replicas-to-write cannot be read",
-    );
-}
-
-#[test]
-fn the_lag_must_be_below_the_node_timeout_of_a_redis_cluster() {
-    let cluster = RedisCluster::start(Edition::System);
-    let testbed = Testbed::from_servers(Vec::new(), 1);
-    let tag = cluster.tags(0).next().unwrap();
-    testbed.configure(&[cluster.url(&tag)], 1, "");
-    let primary = cluster.server(0);
-    assert_warns(&testbed, "a: min-replicas-to-write is 0, not 1");
-    limit_writes(primary, 1, 10);
-    for (timeout, verdict) in [(11_900, "warn"), (12_000, "ok")] {
-        let mut config = redis::cmd("CONFIG");
-        config.arg(("SET", "cluster-node-timeout", timeout));
-        config.exec(&mut primary.client()).unwrap();
-        assert_eq!(check(&testbed)["verdict"], verdict);
-    }
 }
 
 #[test]
@@ -227,26 +134,6 @@ fn a_former_primary_is_readmitted_after_the_step_that_status_advises() {
         .exec(&mut testbed.servers[0].client())
         .unwrap();
     succeed(&testbed, "ringlock readmit --wait && ringlock status");
-}
-
-#[test]
-fn doctor_does_not_count_joining_nodes_against_a_promotion() {
-    let (primary, _replicas) = replicated(1);
-    let testbed =
-        Testbed::from_servers(vec![primary, RedisServer::start(), RedisServer::start()], 1);
-    let urls = testbed.urls();
-    testbed.configure(&urls[..1], 1, "");
-    succeed(&testbed, "ringlock init --now");
-    let plan = testbed.plan(&[
-        "add", "b", "--url", &urls[1], "--and", "add", "c", "--url", &urls[2],
-    ]);
-    testbed.interrupt(&["apply", &plan], JOINT);
-    let run = testbed.run(&["doctor"]);
-    assert!(
-        run.stdout
-            .contains("one promotion can give a key two holders"),
-        "{run:?}"
-    );
 }
 
 #[test]

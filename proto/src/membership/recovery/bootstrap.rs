@@ -20,7 +20,6 @@
 mod adoption;
 mod agreed_time;
 mod goal;
-mod promotion_checks;
 mod server;
 mod takeover;
 
@@ -28,22 +27,19 @@ use std::time::Duration;
 
 use self::agreed_time::AgreedTime;
 pub use self::goal::{Goal, diverges};
-#[doc(hidden)]
-pub use self::promotion_checks::PromotionChecks as FailoverChecks;
-pub use self::promotion_checks::{CheckResult, PromotionChecks};
+use self::server::Server;
 pub use self::server::{History, Report};
-use self::server::{Server, end_of_wait, idle_start};
 use self::takeover::TakeoverDelay;
 use crate::lease::FORCE_EPOCH_GAP;
 use crate::membership::change::requests::{quarantine, quarantine_with_view};
 use crate::membership::configuration::cluster_name::{origin, renewed};
-use crate::membership::configuration::numbering::{MIN_VIEW_AGE, Numbering, epoch_from_time};
+use crate::membership::configuration::numbering::{MIN_VIEW_AGE, Numbering};
 use crate::membership::configuration::topology::{Node, TopologyError};
 use crate::membership::configuration::view::{Nonces, View};
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::recovery::quarantine_record::Requirements;
 use crate::node::message::{Ballot, NodeStatus, Nonce, Reply, Request};
-use crate::time::{Instant, certainly_passed, with_drift_margin};
+use crate::time::{Instant, with_drift_margin};
 
 /// The next thing for the driver to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,15 +92,12 @@ pub struct Bootstrap {
     /// The time of the latest observation by the wall clocks.
     wall_clock: AgreedTime,
     began_at: Instant,
-    /// The end of the highest range among the views that members have accepted, or former primaries know.
+    /// The end of the highest range among the views that members have accepted, or joining nodes know.
     other_end: u64,
     /// The ballot with which surviving members are asked what they have accepted.
     ballot: Ballot,
     /// The nodes outside `servers` that an accepted view names, until they have been asked.
     joining: Vec<Node>,
-    /// The latest reading of a former primary: when it was received, and for how long the
-    /// server had certainly granted nothing.
-    former_primary_idle: Option<(Instant, Duration)>,
     /// Whether one of the servers is lossy, so that no cluster on them waits after a data loss (A4).
     has_lossy_server: bool,
     stopped: Option<StopReason>,
@@ -142,7 +135,6 @@ impl Bootstrap {
             other_end: 0,
             ballot: Ballot { round: 1, proposer },
             joining: Vec::new(),
-            former_primary_idle: None,
             has_lossy_server: false,
             stopped: None,
         };
@@ -168,16 +160,9 @@ impl Bootstrap {
         self.is_outdated = true;
     }
 
-    /// Records that a stopped or demoted former primary had granted nothing for `span` by `now` (T9).
-    fn on_former_primary(&mut self, now: Instant, span: Duration) {
-        let reading = (now, certainly_passed(span));
-        let readings = self.former_primary_idle.into_iter().chain([reading]);
-        self.former_primary_idle = readings.max_by_key(idle_start);
-    }
-
-    /// Takes into account a view that a former primary knows (T9). If it is later than the
+    /// Takes into account a view that a joining node knows (T6). If it is later than the
     /// goal's, this bootstrap only stores it on the servers, for the next one.
-    pub fn learn(&mut self, view: View) {
+    fn learn(&mut self, view: View) {
         self.other_end = self.other_end.max(view.fences().end());
         if view.id().epoch <= self.goal.known_requirements().epoch {
             // T11: under another cluster name, the view may be the later one all the same.
@@ -235,7 +220,7 @@ impl Bootstrap {
             {
                 self.stopped = Some(StopReason::Superseded);
             }
-            server.observe(now, report, epoch_from_time(self.wall_clock.time));
+            server.observe(now, report);
         }
         // C10: two addresses of an opaque server show as such only once it has a nonce.
         let opaque = self
@@ -417,8 +402,7 @@ impl Bootstrap {
     fn deadline_after(&self, extra: Duration) -> Option<Instant> {
         let wait = with_drift_margin(self.requirements().wait) + extra;
         let is_first = self.is_first();
-        let former_primary = self.former_primary_idle.map(|idle| end_of_wait(idle, wait));
-        let mut due = former_primary.unwrap_or_default();
+        let mut due = Instant::default();
         for server in &self.servers {
             // T2: the server that stopped last decides.
             due = due.max(server.idle_until(wait, is_first)?);
@@ -439,7 +423,7 @@ impl Bootstrap {
     /// Combines what this process knows with what the servers have stored.
     fn requirements(&self) -> Requirements {
         let (own, mut required) = (self.goal.requirements, self.merged);
-        // T9: a forced record beside a later view would let another process finish the force.
+        // T6: a forced record beside a later view would let another process finish the force.
         if own.is_forced && !self.has_later_view {
             let Requirements { epoch, wait, .. } = required;
             required = Requirements { epoch, wait, ..own };

@@ -14,7 +14,6 @@ use crate::membership::configuration::topology::{Node, TopologyError};
 use crate::membership::configuration::view::View;
 use crate::membership::planned_restart::seal::{follows, same_lineage};
 use crate::membership::recovery::quarantine_record::QuarantineRecord;
-use crate::membership::servers::former_primary::was_bypassed;
 use crate::membership::servers::placeholder::{min_record_epoch, replaces};
 use crate::node::message::{NodeErrorKind, NodeState, NodeStatus, ViewId};
 
@@ -126,8 +125,7 @@ pub fn stored_view(document: &str) -> Result<View, TopologyError> {
     View::read(ViewId { epoch, digest }, document)
 }
 
-/// Returns true if `address` leads to its server through sentinels, which also know the former
-/// primaries (T9).
+/// Returns true if `address` leads to its server through sentinels.
 pub fn names_sentinels(address: &str) -> bool {
     address.contains("+sentinel://")
 }
@@ -257,7 +255,7 @@ pub fn rejects_alias(
         at_view_address.ok(),
     );
     let is_node = |status: &NodeStatus| identifies(view, node, status);
-    // Where both addresses lead to one server the alias stays: it may name sentinels (T9).
+    // Where both addresses lead to one server the alias stays: it may name sentinels (Y6).
     if at_alias.is_some_and(|status| is_listed(view, node, status))
         || evidence != AliasEvidence::OtherDatabase
             && are_from_one_server(at_alias, at_view_address)
@@ -296,17 +294,10 @@ fn is_rejoining(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
         || QuarantineRecord::from_status(status).is_some_and(|it| is_current(view, node, it))
 }
 
-/// Returns true if an alias bypasses the view's sentinels, and leads to a server that T9 has
-/// quarantined. Only those sentinels can show that it is the primary again, whatever
-/// [`rejects_alias`] says. Each argument is an address and the answer from there.
-pub fn leads_to_former_primary(
-    (alias, at_alias): (&str, Option<&NodeStatus>),
-    (view_address, at_view_address): (&str, Option<&NodeStatus>),
-) -> bool {
-    names_sentinels(view_address)
-        && !names_sentinels(alias)
-        && at_alias.is_some_and(was_bypassed)
-        && !are_from_one_server(at_alias, at_view_address)
+/// Returns true if only the view's address of a node names its sentinels. They tell more than the `alias` can
+/// (Y6), so a process that they answer uses them, whatever [`rejects_alias`] says.
+pub fn bypasses_sentinels(alias: &str, view_address: &str) -> bool {
+    names_sentinels(view_address) && !names_sentinels(alias)
 }
 
 /// Returns true if the server has taken the place of `node` in `view` or a later view.

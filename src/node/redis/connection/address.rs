@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::AtomicUsize;
 
 use parking_lot::Mutex;
 
@@ -65,8 +65,6 @@ pub(crate) enum ConnectTarget {
 pub(crate) struct Service {
     pub(super) name: String,
     pub(super) sentinels: Locators<Address>,
-    /// Whether a sentinel's refusal to list the servers has been logged.
-    pub(super) is_refusal_logged: AtomicBool,
     pub(crate) is_tls: bool,
 }
 
@@ -114,23 +112,6 @@ impl Address {
     /// Parses a URL of one of the schemes that a node may have.
     pub(crate) fn parse(url: &str, options: &RedisOptions) -> Result<Self, String> {
         Ok(Self::from_url(NodeUrl::parse(url)?, options))
-    }
-
-    /// Returns the address of the server at `place`, with this node's login and database.
-    pub(crate) fn with_target(&self, target: ConnectTarget) -> Self {
-        Self {
-            shown: target.to_string(),
-            target,
-            username: self.username.clone(),
-            password: self.password.clone(),
-            sources: Arc::clone(&self.sources),
-            later_login: self.later_login.clone(),
-            entry_at_address: self.entry_at_address.clone(),
-            is_sentinel: self.is_sentinel,
-            database: self.database,
-            tls: self.tls.clone(),
-            names: self.names.clone(),
-        }
     }
 
     /// Returns true if the server is found through Sentinel or Redis Cluster.
@@ -185,7 +166,6 @@ impl Address {
                 ConnectTarget::Service(Service {
                     name,
                     sentinels: Locators::new(sentinels),
-                    is_refusal_logged: AtomicBool::new(false),
                     is_tls,
                 })
             }

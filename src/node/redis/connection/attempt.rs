@@ -4,9 +4,6 @@
 //! attempt. Alternatives start staggered, and a silent connection is hedged with another, so that
 //! one dead end does not use up the time.
 
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -26,9 +23,6 @@ pub(super) const STAGGER_DELAY: Duration = Duration::from_millis(250);
 /// The minimum duration of an attempt. It continues even if the router's connect has timed out.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The operating system's errors for too many open files: WSAEMFILE, or ENFILE and EMFILE.
-const NO_DESCRIPTORS: &[i32] = if cfg!(windows) { &[10_024] } else { &[23, 24] };
-
 /// An attempt at a connection.
 #[derive(Debug)]
 pub(crate) struct Attempt {
@@ -37,8 +31,6 @@ pub(crate) struct Attempt {
     /// A query must see where a name leads now (C16). A node's own connection may return to the
     /// address that it had, because those queries check it like one that was never lost.
     pub(super) lookup_fallback: Fallback,
-    /// Shared with the attempt's [first half](Self::first_half).
-    lacks_descriptors: Arc<AtomicBool>,
 }
 
 impl Attempt {
@@ -61,7 +53,6 @@ impl Attempt {
             deadline,
             step: Mutex::new("connecting"),
             lookup_fallback: Fallback::None,
-            lacks_descriptors: Arc::default(),
         }
     }
 
@@ -73,21 +64,6 @@ impl Attempt {
     /// Records that the attempt has reached `step`.
     pub(crate) fn set_step(&self, step: &'static str) {
         *self.step.lock() = step;
-    }
-
-    /// Records an `error` from opening a socket or looking up a name.
-    pub(crate) fn record_error(&self, error: &io::Error) {
-        if error
-            .raw_os_error()
-            .is_some_and(|code| NO_DESCRIPTORS.contains(&code))
-        {
-            self.lacks_descriptors.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns true if a step has failed for lack of file descriptors, which says nothing about the server.
-    pub(crate) fn lacks_descriptors(&self) -> bool {
-        self.lacks_descriptors.load(Ordering::Relaxed)
     }
 
     /// Returns a timeout error that names the current step.
@@ -103,7 +79,6 @@ impl Attempt {
     pub(crate) fn first_half(&self) -> Self {
         let now = clock::now();
         Self {
-            lacks_descriptors: Arc::clone(&self.lacks_descriptors),
             lookup_fallback: self.lookup_fallback,
             ..Self::until(now + self.deadline.saturating_since(now) / 2)
         }
@@ -214,16 +189,6 @@ mod tests {
             assert_eq!(result.await, answers);
             assert_eq!(count.get(), opened);
         }
-    }
-
-    #[test]
-    fn an_attempt_knows_that_its_first_half_lacked_descriptors() {
-        let attempt = Attempt::begin(Duration::ZERO);
-        let half = attempt.first_half();
-        half.record_error(&io::ErrorKind::ConnectionRefused.into());
-        assert!(!attempt.lacks_descriptors());
-        half.record_error(&io::Error::from_raw_os_error(NO_DESCRIPTORS[0]));
-        assert!(attempt.lacks_descriptors());
     }
 
     #[test]

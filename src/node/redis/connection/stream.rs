@@ -137,11 +137,9 @@ async fn open_tls(
 async fn open_tcp(host: &str, port: u16, attempt: &Attempt) -> io::Result<TcpStream> {
     loop {
         attempt.set_step("the DNS lookup timed out");
-        let found = lookup::resolve(host, port, attempt.lookup_fallback)
-            .await
-            .inspect_err(|error| attempt.record_error(error))?;
+        let found = lookup::resolve(host, port, attempt.lookup_fallback).await?;
         attempt.set_step("the server does not accept connections");
-        let opened = open_any(interleave_families(found.into_iter()), attempt);
+        let opened = open_any(interleave_families(found.into_iter()));
         let opened = clock::within(Some(clock::now() + DNS_RETRY_DELAY), opened);
         if let Some(opened) = opened.await {
             let stream = opened?;
@@ -153,12 +151,10 @@ async fn open_tcp(host: &str, port: u16, attempt: &Attempt) -> io::Result<TcpStr
 }
 
 /// Connects to one of these addresses.
-async fn open_any(addresses: Vec<SocketAddr>, attempt: &Attempt) -> io::Result<TcpStream> {
+async fn open_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let ways = addresses.into_iter().map(async |address| {
         let opened = TcpStream::connect(address).await;
-        opened
-            .inspect_err(|error| attempt.record_error(error))
-            .map_err(|error| (address, error))
+        opened.map_err(|error| (address, error))
     });
     let mut failures = match staggered(ways.collect()).await {
         Ok(stream) => return Ok(stream),
@@ -358,18 +354,16 @@ mod tests {
         let (_listener, _held, silent) = silent().await;
         let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (live, gone) = (server.local_addr().unwrap(), "127.0.0.3:1".parse().unwrap());
-        let attempt = Attempt::begin(DNS_RETRY_DELAY);
         for addresses in [
             vec![silent, live],
             vec![silent, gone, live],
             vec![live, silent],
         ] {
-            let opened =
-                tokio::time::timeout(DNS_RETRY_DELAY, open_any(addresses.clone(), &attempt)).await;
+            let opened = tokio::time::timeout(DNS_RETRY_DELAY, open_any(addresses.clone())).await;
             let stream = opened.unwrap_or_else(|_| panic!("{addresses:?}: nothing"));
             assert_eq!(stream.unwrap().peer_addr().unwrap(), live);
         }
-        let refused = open_any(vec![gone, "127.0.0.4:1".parse().unwrap()], &attempt).await;
+        let refused = open_any(vec![gone, "127.0.0.4:1".parse().unwrap()]).await;
         let reported = refused.unwrap_err();
         assert_eq!(reported.kind(), io::ErrorKind::ConnectionRefused);
         let reported = reported.to_string();

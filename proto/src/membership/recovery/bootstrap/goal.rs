@@ -268,7 +268,7 @@ impl Goal {
         goal
     }
 
-    /// Makes `view`, which has a higher epoch, the view to store on the `servers` (T9). If it has
+    /// Makes `view`, which has a higher epoch, the view to store on the `servers` (T6). If it has
     /// another origin, it may be an old snapshot. Only one server then stores it, so that the next
     /// bootstrap finds both views (T11).
     pub(super) fn replace_known_view(&mut self, view: View, servers: &[String]) {

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 use crate::membership::recovery::quarantine_record::{
     QuarantineRecord, Requirements, is_for_new_cluster, skipped_time,
 };
-use crate::membership::servers::former_primary::was_bypassed;
+use crate::membership::servers::former_primary::was_stopped;
 use crate::node::message::{NodeState, NodeStatus, Nonce, PriorState};
 use crate::time::{Instant, certainly_passed};
 
@@ -145,7 +144,7 @@ impl Server {
         status.nonce != self.status.nonce && record.is_some_and(|it| is_later(it.requirements))
     }
 
-    pub(super) fn observe(&mut self, now: Instant, report: Report, clock_epoch: u32) {
+    pub(super) fn observe(&mut self, now: Instant, report: Report) {
         if report.status != self.status {
             // The server may have served in between, and the history may describe either side
             // of the change.
@@ -155,13 +154,7 @@ impl Server {
                 ..Self::new(std::mem::take(&mut self.name), report.status, now)
             };
         } else if let Some(history) = report.history.filter(|_| self.needs_history()) {
-            // T9: the server that served instead of this one may have been bootstrapped (T4).
-            let epoch = if was_bypassed(&self.status) {
-                clock_epoch.max(history.prior.epoch + BOOTSTRAP_EPOCH_GAP)
-            } else {
-                history.prior.epoch
-            };
-            self.served_epoch = self.served_epoch.max(epoch);
+            self.served_epoch = self.served_epoch.max(history.prior.epoch);
             self.history = Some((now, history));
             let quarantined = history.prior.quarantined_for.unwrap_or_default();
             let skipped = self.skipped().unwrap_or_default();
@@ -198,14 +191,14 @@ impl Server {
     }
 }
 
-/// Returns true if another server may have served as the node during this one's quarantine (T2, T9).
+/// Returns true if another server may have served as the node during this one's quarantine (T2, C16).
 fn may_be_new_to_node(status: &NodeStatus) -> bool {
-    was_bypassed(status) || skipped_time(status).is_none()
+    was_stopped(status) || skipped_time(status).is_none()
 }
 
 /// Returns `at - counted`, the start of a server's idle period, in nanoseconds. The result is
 /// negative if the period began before the origin of this process's clock.
-pub(super) fn idle_start(&(at, counted): &(Instant, Duration)) -> i128 {
+fn idle_start(&(at, counted): &(Instant, Duration)) -> i128 {
     i128::from(at.as_nanos()) - counted.as_nanos() as i128
 }
 

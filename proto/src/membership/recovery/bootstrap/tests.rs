@@ -13,6 +13,7 @@ use crate::membership::configuration::topology::{PermitLimit, Topology};
 use crate::membership::numbering::epoch_from_time;
 use crate::membership::recovery::quarantine_record::{QuarantineRecord, joining_nonce};
 use crate::node::lock_table::LockTable;
+use crate::time::certainly_passed;
 
 const TAKEOVER_DELAY: Duration = Duration::from_millis(500);
 const NAMES: [&str; 3] = ["a", "b", "c"];

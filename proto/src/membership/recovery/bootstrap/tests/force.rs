@@ -42,7 +42,7 @@ fn a_file_that_finishes_a_force_keeps_the_permits_and_max_ttl() {
 }
 
 #[test]
-fn a_force_stores_a_later_view_of_a_former_primary_and_cannot_be_finished() {
+fn a_force_stores_a_later_view_of_a_joining_node_and_cannot_be_finished() {
     let mut servers = Servers::new(3);
     let known = servers.lose(first(3, 2));
     let (later, _) = Servers::new(3).complete(Goal::restart(&known, secs(2)));
