@@ -6,7 +6,7 @@
 -- then nothing, or for SEAL the ballot that must be the last one promised ('' for any), or
 -- the epoch and document of a view to store; mark. SEAL needs the stamp of that incarnation.
 -- Replies {mark, answer}: 1; or, where it is not as expected, as STATUS does.
-local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc', 'doc_epoch', 'promised', 'served', 'next')
+local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc', 'doc_epoch', 'promised', 'served', 'next', 'proof')
 local nonce, serving = member[1] or '', redis.call('GET', KEYS[1]) or ''
 local is_late_seal = #ARGV == 7 and (member[2] ~= ARGV[4] or ARGV[6] ~= '' and member[8] ~= ARGV[6])
 if nonce ~= ARGV[1] or serving ~= ARGV[2] or is_late_seal then
@@ -36,6 +36,8 @@ end
 redis.call('DEL', KEYS[1], KEYS[2], KEYS[3])
 redis.call('HSET', KEYS[2], 'nonce', ARGV[3], 'inc', ARGV[4], 'since', since)
 if ARGV[5] ~= '' then redis.call('HSET', KEYS[2], 'evicted', ARGV[5]) end
+-- The record of the replicas describes the server, whatever its nonce (Y4).
+if member[11] then redis.call('HSET', KEYS[2], 'proof', member[11]) end
 if doc then redis.call('HSET', KEYS[2], 'doc', doc, 'doc_epoch', doc_epoch) end
 if past > 0 then redis.call('HSET', KEYS[2], 'past', string.format('%.0f', past)) end
 if served < past then redis.call('HSET', KEYS[2], 'served', string.format('%.0f', served)) end
