@@ -5,6 +5,7 @@ mod load;
 
 use std::time::{Duration, Instant};
 
+use ringlock::proto::membership::view::View;
 use ringlock::{Guard, Init, Permits, Released, Router, RouterBuilder};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisCluster, TEST_TIMEOUT, eventually, is_fence_of, ms, until_ok};
@@ -190,6 +191,42 @@ async fn a_canceled_migration_is_repaired_as_a_data_loss() {
     });
     let second = granted(&rival, &key).await;
     assert!(first.remaining().is_zero() && second.fence() > first.fence());
+}
+
+/// An earlier version starts the counter of an old format's view at zero.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_canceled_migration_of_the_counters_lowers_no_fence() {
+    let cluster = RedisCluster::start(Edition::System);
+    let mut tags = cluster.tags(0);
+    for is_old_format in [false, true] {
+        let tag = [tags.next().unwrap()];
+        let state = |name: &str| format!("{{{}}}ringlock!{name}", tag[0]);
+        let mut router = builder(&cluster, &tag).connect().await.unwrap();
+        if is_old_format {
+            let view = router.view();
+            let old = View::stable(7, view.topology().clone(), &view.nonces()).unwrap();
+            router.shutdown().await;
+            redis::pipe()
+                .set(state("id"), old.id().to_string())
+                .hset(state("m"), "epoch", 7)
+                .hset(state("m"), "doc", &**old.document())
+                .hset(state("c"), "1/0/0", 5)
+                .exec(&mut cluster.server(0).client())
+                .unwrap();
+            router = builder(&cluster, &tag).connect().await.unwrap();
+            assert_eq!(router.view().id(), old.id(), "an upgrade is no data loss");
+        }
+        let (fence, view) = (granted(&router, "k").await.fence(), router.view());
+        router.shutdown().await;
+        cluster.cancel_migration(&tag[0], 1, &[state("c")], |_| {});
+        let next = builder(&cluster, &tag).connect().await.unwrap();
+        assert_ne!(
+            next.view().cluster(),
+            view.cluster(),
+            "locks may be lost too"
+        );
+        assert!(granted(&next, "k").await.fence() > fence);
+    }
 }
 
 /// A script derives the names of permits, which must be of the node's slot.

@@ -9,7 +9,7 @@ use crate::node::evictions::EvictionScope;
 use crate::node::message::{NodeError, NodeErrorKind};
 
 /// Where ADOPT starts the fence counter of single-owner keys (A6): in formats 1 to 4 only on a lossy
-/// server. A script recreates an evicted counter from zero, so a lower value shows that it was lost.
+/// server or in a Redis Cluster. A script recreates an evicted counter from zero, so a lower value shows that it was lost.
 pub const COUNTER_BASE: u64 = 1 << 32;
 
 /// Why a server can lose ringlock's state unnoticed.
@@ -55,7 +55,7 @@ impl fmt::Display for Lossy {
 }
 
 /// Returns true if `counter`, the fence counter of a serving server's single-owner keys, was lost since
-/// the server adopted its view (A6).
-pub fn has_lost_counter(lossy: Option<Lossy>, counter: u64) -> bool {
-    lossy.is_some() && counter < COUNTER_BASE
+/// the server adopted its view and gave it a base (A6).
+pub fn has_lost_counter(counter: u64) -> bool {
+    counter < COUNTER_BASE
 }

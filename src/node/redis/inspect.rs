@@ -186,7 +186,7 @@ impl Inspector<'_> {
         let lossy = (facts.identity.lossy()).filter(|_| setting == Some(OnDataLoss::Continue));
         if let Some(view) = status.served().filter(|_| lossy.is_some())
             && let Some(counters) = self.counters(view, &[FenceCounterId::SINGLE]).await?
-            && counters.iter().any(|&it| has_lost_counter(lossy, it))
+            && counters.iter().any(|&it| has_lost_counter(it))
         {
             status.stamped = None;
         }

@@ -23,7 +23,7 @@ pub const EPOCH_LIMIT: u32 = u32::MAX - (1 << 16);
 
 /// The views from this epoch on have format 5, and store their range. Earlier versions accept only lower
 /// epochs.
-const FIRST_STORED_EPOCH: u32 = 1 << 19;
+pub const FIRST_STORED_EPOCH: u32 = 1 << 19;
 
 /// The start of 2020 as Unix time.
 const EPOCH_ORIGIN: Duration = Duration::from_secs(1_577_836_800);

@@ -49,9 +49,16 @@ pub(crate) struct Dialect {
     pub(crate) literal: bool,
     /// Why the server can lose ringlock's state unnoticed, if it can (A4).
     pub(crate) lossy: Option<Lossy>,
+    /// Whether the node is a Redis Cluster slot, whose canceled migration loses single keys (A6).
+    pub(crate) is_slot: bool,
 }
 
 impl Dialect {
+    /// Returns true if a fence counter below its base shows a loss of data (A6).
+    pub(crate) fn checks_counter(&self) -> bool {
+        self.lossy.is_some() || self.is_slot
+    }
+
     /// Returns false for an opaque server: it shows no identity, and its clock may be a proxy's (A5).
     pub(crate) fn is_monitored(&self) -> bool {
         self.lossy != Some(Lossy::Opaque)

@@ -11,7 +11,7 @@ use crate::node::redis::resp::encoder::{
     array, bulk, bulk_number, bulk_with_prefix, command, number,
 };
 use crate::proto::lease::{Key, Token, Ttl};
-use crate::proto::membership::numbering::stores_range;
+use crate::proto::membership::numbering::{FIRST_STORED_EPOCH, stores_range};
 use crate::proto::membership::seal::seal_ballot;
 use crate::proto::node::lossy::COUNTER_BASE;
 use crate::proto::node::message::{FenceCounterId, IfMissing, Request, ViewId};
@@ -253,15 +253,18 @@ impl Dialect {
     pub(crate) fn control(&self, request: &Request, reply_mark: u32, out: &mut Vec<u8>) {
         let incarnation = stamp::text(&self.incarnation);
         let (id, member, counters) = (&self.id, &self.member, &self.counters);
-        let counter_base = self.lossy.map(|_| COUNTER_BASE.to_string());
+        // Every version that supports a lossy server gives its counter a base.
+        let based_from = self.lossy.map_or(FIRST_STORED_EPOCH, |_| 0);
         let mut call = |script, keys: &[&[u8]], arguments: &[&[u8]]| {
             self.call(script, keys, arguments, reply_mark, out);
         };
         match request {
-            Request::Status => match &counter_base {
-                Some(base) => call(Script::Status, &[id, member, counters], &[base.as_bytes()]),
-                None => call(Script::Status, &[id, member], &[]),
-            },
+            Request::Status if self.checks_counter() => {
+                let (base, from) = (COUNTER_BASE.to_string(), based_from.to_string());
+                let arguments = [base.as_bytes(), from.as_bytes()];
+                call(Script::Status, &[id, member, counters], &arguments);
+            }
+            Request::Status => call(Script::Status, &[id, member], &[]),
             Request::Document => command(out, &[b"HGET", member, b"doc"]),
             Request::PriorState => call(Script::PriorState, &[id, member], &[incarnation]),
             Request::Timers { view, update } => {
@@ -301,7 +304,8 @@ impl Dialect {
                 document,
                 nonce,
             } => {
-                let has_base = self.lossy.is_some() || stores_range(view.epoch);
+                let has_base = self.checks_counter() || stores_range(view.epoch);
+                let is_recorded = has_base && view.epoch < based_from;
                 let base = has_base.then(|| COUNTER_BASE.to_string());
                 let (epoch, view) = (view.epoch.to_string(), view.to_string());
                 let mut arguments = vec![
@@ -312,6 +316,7 @@ impl Dialect {
                     incarnation,
                 ];
                 arguments.extend(base.as_deref().map(str::as_bytes));
+                arguments.extend(is_recorded.then_some(&b"based"[..]));
                 call(Script::Adopt, &[id, member, counters], &arguments);
             }
             Request::Restamp { expected } => {

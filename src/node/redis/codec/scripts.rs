@@ -46,12 +46,13 @@ pub(crate) enum Script {
     Acquire,
     Extend,
     Release,
-    /// KEYS: id, member. ARGV: mark. For a lossy server, the counters are a third key, and their
-    /// base precedes the mark. Replies `{mark, {view served, nonce, incarnation stamped}}`, each
+    /// KEYS: id, member. ARGV: mark. For a server that can lose single keys, the counters are a third
+    /// key, and the mark follows their base and the first epoch in which every version sets it. Replies `{mark, {view served, nonce, incarnation stamped}}`, each
     /// empty where it is not there.
     ///
     /// A fence counter below its base was lost, so the script deletes the id, and the node stops
-    /// granting (A6). An epoch without its view shows that some keys were lost, which voids the
+    /// granting (A6). In an earlier epoch the script sets a missing base once, and records that in
+    /// `based`. An epoch without its view shows that some keys were lost, which voids the
     /// stamp (O8).
     Status,
     Quarantine,

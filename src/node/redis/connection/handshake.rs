@@ -100,6 +100,7 @@ pub(crate) async fn connect(
         incarnation: identity.incarnation().into_bytes(),
         literal: options.literal,
         lossy: identity.lossy(),
+        is_slot: address.tag().is_some(),
     };
     // E1 needs separate commands to run in order on one server, which a proxy does not promise.
     let limit = identity.is_opaque().then_some(Encoding::Script);

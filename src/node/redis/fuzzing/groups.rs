@@ -37,6 +37,7 @@ pub(crate) fn dialect(config: &RouterConfig) -> Dialect {
         incarnation: b"run-1/replid-1".to_vec(),
         literal: false,
         lossy: None,
+        is_slot: false,
     }
 }
 

@@ -361,7 +361,7 @@ fn count(
                 Reply::Granted { counter } | Reply::Permits { counter, .. },
             ))
             | ReplyAction::Raise(counter) => {
-                count.grow(&pending.request, *counter, dialect.lossy)?;
+                count.grow(&pending.request, *counter, dialect.checks_counter())?;
             }
             _ => {}
         }

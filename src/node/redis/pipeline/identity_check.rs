@@ -26,7 +26,7 @@ use crate::node::redis::connection::server_info::{Identity, lost_data};
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
-use crate::proto::node::lossy::{Lossy, has_lost_counter};
+use crate::proto::node::lossy::has_lost_counter;
 use crate::proto::node::message::{FenceCounterId, NodeError, NodeErrorKind, Request, ViewId};
 use crate::proto::node::verification::{MAX_SHARED_AGE, Verification};
 use crate::proto::time::Instant;
@@ -295,13 +295,13 @@ impl Count {
     /// Records the count that a granted `request` got.
     ///
     /// # Errors
-    /// The count is not higher than the one before, or is below the base on a `lossy` server: the counter
+    /// The count is not higher than the one before, or is too low for a counter that `has_base`: the counter
     /// was lost, and perhaps locks with it.
     pub(crate) fn grow(
         &mut self,
         request: &Request,
         counter: u64,
-        lossy: Option<Lossy>,
+        has_base: bool,
     ) -> Result<(), NodeError> {
         let (view, slot) = match request {
             Request::Acquire { view, slot, .. } => (*view, *slot),
@@ -314,7 +314,7 @@ impl Count {
         }
         let last = self.0.replace((view, counter));
         let has_fallen = last.is_some_and(|(before, last)| before == view && counter <= last);
-        if has_fallen || has_lost_counter(lossy, counter) {
+        if has_fallen || has_base && has_lost_counter(counter) {
             return Err(lost_data(
                 "the server has lost its fence counter, and possibly locks",
             ));
@@ -536,7 +536,7 @@ mod tests {
         };
         let mut count = Count::default();
         let mut grow =
-            |epoch, slot, counter| count.grow(&request(epoch, slot), counter, None).is_ok();
+            |epoch, slot, counter| count.grow(&request(epoch, slot), counter, false).is_ok();
         assert!(grow(1, FenceCounterId::SINGLE, 5) && grow(1, FenceCounterId::SINGLE, 6));
         assert!(grow(1, shared, 1), "it has a counter of its own");
         assert!(grow(2, FenceCounterId::SINGLE, 1), "counters restart");

@@ -1,6 +1,7 @@
 -- ADOPT: serve a decided view, if nonce and incarnation are as it lists them.
 -- KEYS: id, member, counters. ARGV: epoch, view, document, nonce,
--- incarnation, optionally the base of the single-owner fence counter (A6), mark.
+-- incarnation, optionally the base of the single-owner fence counter (A6) and then 'based' to record
+-- that it has one, mark.
 -- It notes when the node begins to serve, for operators. If the node was quarantined by a
 -- version that does not write `since`, it does not: see `stamp.rs`.
 -- Replies {mark, answer}: 1 (done, or as new a view is served already); where
@@ -24,7 +25,8 @@ if tonumber(member[3] or -1) < tonumber(ARGV[1]) then
   local time = member[4] and not member[3] and redis.call('TIME')
   -- Counters start afresh: each view has its own range of fences.
   redis.call('DEL', KEYS[3])
-  if #ARGV == 7 then redis.call('HSET', KEYS[3], '1/0/0', ARGV[6]) end
+  if #ARGV >= 7 then redis.call('HSET', KEYS[3], '1/0/0', ARGV[6]) end
+  if #ARGV == 8 then redis.call('HSET', KEYS[2], 'based', ARGV[1]) end
   if time then
     local now = time[1] * 1000 + math.floor(time[2] / 1000)
     redis.call('HSET', KEYS[2], 'admitted', string.format('%.0f', now))
