@@ -1,6 +1,8 @@
 //! Nodes that are found through sentinels: real sentinels, a primary and a
 //! replica each, and the state of locks after the replica takes over.
 
+mod proofs;
+
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -281,6 +283,30 @@ async fn a_failover_of_a_sealed_node() {
     let end = held.valid_until();
     wait_until(LONG, "the lease is extended", || held.valid_until() > end);
     assert_eq!(held.release().await.unwrap(), Released::InTime);
+}
+
+/// The router is still connected to the old primary, whose replica has the entry and no longer follows it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_during_a_sealed_promotion_reaches_the_new_primary() {
+    let (watched, others) = (Watched::start(1), ["b", "c"].map(MemoryNode::new));
+    let connect = || {
+        let first = Router::builder().init(Init::Now).node("a", watched.url());
+        let nodes = others.iter().cloned();
+        nodes.fold(first, RouterBuilder::memory_node).connect()
+    };
+    let (operator, holder) = (connect().await.unwrap(), connect().await.unwrap());
+    let key = key_of_a(&holder);
+    let held = holder.acquire(&key).ttl(ms(30_000)).await.unwrap();
+    let sealed = operator.rebalancer().seal(["a".to_owned()], |_| {}).await;
+    sealed.unwrap();
+    wait_until(TEST_TIMEOUT, "the replica has the seal", || {
+        exists(&watched.replica, &format!("ringlock:{key}"))
+            && !exists(&watched.replica, "ringlock!id")
+    });
+    fail_over_on_request(&watched);
+    assert_eq!(held.release().await.unwrap(), Released::InTime);
+    assert!(holder.shutdown().await);
+    assert!(!exists(&watched.replica, &format!("ringlock:{key}")));
 }
 
 /// Why a router cannot connect; the error must arrive in time, without a

@@ -1,7 +1,7 @@
 //! A cache evicts the fence counter of its single-owner keys, and nothing else (A6). Every sequence of
 //! a few grants, evictions and STATUS requests is checked.
 
-use ringlock_proto::node::lossy::{COUNTER_BASE, Lossy, has_lost_counter};
+use ringlock_proto::node::lossy::{COUNTER_BASE, has_lost_counter};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutant {
@@ -38,7 +38,7 @@ impl World {
     /// A new process connects, which sends STATUS.
     fn connected(mut self) -> Self {
         self.last_count = 0;
-        if has_lost_counter(Some(Lossy::Cache), self.counter) {
+        if has_lost_counter(self.counter) {
             return self.recovered();
         }
         self
@@ -48,7 +48,7 @@ impl World {
     fn acquired(mut self, mutant: Option<Mutant>) -> Option<Self> {
         self.counter += 1;
         let is_lost = match mutant {
-            None => has_lost_counter(Some(Lossy::Cache), self.counter),
+            None => has_lost_counter(self.counter),
             Some(Mutant::GrantUnchecked) => false,
             Some(Mutant::OwnGrantsCompared) => self.counter <= self.last_count,
         };

@@ -417,6 +417,11 @@ pub enum Reply {
     Lost(Option<CurrentHolder>),
     /// RELEASE: deleted.
     Released,
+    /// A sealed server has answered a RELEASE, but its replica may have been promoted with the entry (M7).
+    Unreplicated {
+        /// Whether the sealed server had the entry.
+        was_held: bool,
+    },
     /// RELEASE: there was no entry.
     Missing,
     /// RELEASE: held by another client, and left unchanged.

@@ -64,8 +64,10 @@ impl ReleaseVotes {
             Err(_) => self.late = self.late.with(voter),
         }
         match answer {
-            Ok(Reply::Released) => self.released = self.released.with(voter),
-            Ok(reply @ (Reply::Missing | Reply::Foreign)) => {
+            Ok(Reply::Released | Reply::Unreplicated { was_held: true }) => {
+                self.released = self.released.with(voter);
+            }
+            Ok(reply @ (Reply::Missing | Reply::Foreign | Reply::Unreplicated { .. })) => {
                 self.gone = self.gone.with(voter);
                 self.is_taken |= reply == Reply::Foreign;
             }
@@ -158,17 +160,19 @@ impl ReleaseRetry {
         match answer {
             // H5: the SWAP restored the previous token, so nothing is left to release.
             Ok(Reply::Granted { .. }) => ReleaseStep::Nothing,
+            Ok(Reply::Unreplicated { .. }) | Err(_) => {
+                self.failures = self.failures.saturating_add(1);
+                if now >= self.until {
+                    return ReleaseStep::TooLate;
+                }
+                ReleaseStep::At(now + Backoff::RECONNECT.wait(self.failures, random))
+            }
             // If the previous token could not be restored, release the entry instead.
             Ok(_) => self
                 .undo
                 .take()
                 .filter(|undo| !matches!(**undo, Request::Release { .. }))
                 .map_or(ReleaseStep::Nothing, |_| ReleaseStep::Now),
-            Err(_) if now >= self.until => ReleaseStep::TooLate,
-            Err(_) => {
-                self.failures = self.failures.saturating_add(1);
-                ReleaseStep::At(now + Backoff::RECONNECT.wait(self.failures, random))
-            }
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::lease::scheduler::Due;
 use crate::lease::state::{Lease, Phase, ReleaseProgress};
 use crate::node::{ReplyTo, Sink};
 use crate::proto::lease_record::state::LeaseState;
-use crate::proto::node::message::{Answer, NodeErrorKind, Request};
+use crate::proto::node::message::{Answer, NodeErrorKind, Reply, Request};
 use crate::proto::operation::release::{ReleaseOutcome, ReleaseRetry, ReleaseStep, ReleaseVotes};
 use crate::proto::quorum::Placement;
 use crate::proto::time::{Instant, with_slew_margin};
@@ -119,7 +119,8 @@ impl Lease {
 
 /// Handles a node's reply to the release of `lease`, and schedules a retry after an error.
 pub(crate) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
-    if handles::METRICS_ENABLED || answer.is_err() {
+    let is_unreplicated = matches!(answer, Ok(Reply::Unreplicated { .. }));
+    if handles::METRICS_ENABLED || answer.is_err() || is_unreplicated {
         let sent_at = lease.on_release(|release, _| release.sent_at);
         let took = sent_at.map(|sent_at| clock::now().saturating_since(sent_at));
         let later = lease.later_view();
@@ -127,6 +128,10 @@ pub(crate) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
         at.handle(from).meter.on_reply(&answer, took);
         if answer.is_err() {
             PendingRelease::new(lease, (at, from), None, OwedTo::Release).on_reply(&answer);
+        } else if is_unreplicated {
+            // M7: the reconciler follows a sealed node to its replica.
+            at.refresh.wake();
+            lease.release_at(at, from, None);
         }
     }
     lease.count_released(from, answer);
@@ -192,8 +197,12 @@ impl PendingRelease {
 
     /// Finishes, retries or gives up, depending on `answer`.
     fn on_reply(self: &Arc<Self>, answer: &Answer) {
-        if let (OwedTo::Shutdown(outstanding), Err(error)) = (&self.owed_to, answer)
-            && error.kind() == NodeErrorKind::Unreachable
+        let is_away = match answer {
+            Ok(reply) => matches!(reply, Reply::Unreplicated { .. }),
+            Err(error) => error.kind() == NodeErrorKind::Unreachable,
+        };
+        if let OwedTo::Shutdown(outstanding) = &self.owed_to
+            && is_away
             && self.is_dispensable()
         {
             outstanding.lock().take();

@@ -51,6 +51,8 @@ pub(crate) struct Dialect {
     pub(crate) lossy: Option<Lossy>,
     /// Whether the node is a Redis Cluster slot, whose canceled migration loses single keys (A6).
     pub(crate) is_slot: bool,
+    /// Whether the server has had a replica.
+    pub(crate) is_replicated: bool,
 }
 
 impl Dialect {

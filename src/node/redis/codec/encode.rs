@@ -253,14 +253,12 @@ impl Dialect {
     pub(crate) fn control(&self, request: &Request, reply_mark: u32, out: &mut Vec<u8>) {
         let incarnation = stamp::text(&self.incarnation);
         let (id, member, counters) = (&self.id, &self.member, &self.counters);
-        // Every version that supports a lossy server gives its counter a base.
-        let based_from = self.lossy.map_or(FIRST_STORED_EPOCH, |_| 0);
         let mut call = |script, keys: &[&[u8]], arguments: &[&[u8]]| {
             self.call(script, keys, arguments, reply_mark, out);
         };
         match request {
             Request::Status if self.checks_counter() => {
-                let (base, from) = (COUNTER_BASE.to_string(), based_from.to_string());
+                let (base, from) = (COUNTER_BASE.to_string(), self.based_from().to_string());
                 let arguments = [base.as_bytes(), from.as_bytes()];
                 call(Script::Status, &[id, member, counters], &arguments);
             }
@@ -303,22 +301,7 @@ impl Dialect {
                 view,
                 document,
                 nonce,
-            } => {
-                let has_base = self.checks_counter() || stores_range(view.epoch);
-                let is_recorded = has_base && view.epoch < based_from;
-                let base = has_base.then(|| COUNTER_BASE.to_string());
-                let (epoch, view) = (view.epoch.to_string(), view.to_string());
-                let mut arguments = vec![
-                    epoch.as_bytes(),
-                    view.as_bytes(),
-                    document.as_bytes(),
-                    nonce.as_bytes(),
-                    incarnation,
-                ];
-                arguments.extend(base.as_deref().map(str::as_bytes));
-                arguments.extend(is_recorded.then_some(&b"based"[..]));
-                call(Script::Adopt, &[id, member, counters], &arguments);
-            }
+            } => self.adopt(*view, document, nonce, reply_mark, out),
             Request::Restamp { expected } => {
                 let arguments = [expected.as_bytes(), incarnation];
                 call(Script::Restamp, &[id, member], &arguments);
@@ -327,6 +310,24 @@ impl Dialect {
             // These have groups of their own.
             _ => {}
         }
+    }
+
+    fn adopt(&self, view: ViewId, document: &str, nonce: &str, reply_mark: u32, out: &mut Vec<u8>) {
+        let (epoch, id) = (view.epoch.to_string(), view.to_string());
+        let (base, incarnation) = (COUNTER_BASE.to_string(), stamp::text(&self.incarnation));
+        let mut arguments = [&*epoch, &id, document, nonce].map(str::as_bytes).to_vec();
+        arguments.push(incarnation);
+        if self.checks_counter() || stores_range(view.epoch) {
+            arguments.push(base.as_bytes());
+            arguments.extend((view.epoch < self.based_from()).then_some(&b"based"[..]));
+        }
+        let keys: [&[u8]; 3] = [&self.id, &self.member, &self.counters];
+        self.call(Script::Adopt, &keys, &arguments, reply_mark, out);
+    }
+
+    /// Returns the first epoch in which every version gives this server's counter a base (A6).
+    fn based_from(&self) -> u32 {
+        self.lossy.map_or(FIRST_STORED_EPOCH, |_| 0)
     }
 
     pub(super) fn call(

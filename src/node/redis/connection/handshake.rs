@@ -88,20 +88,7 @@ pub(crate) async fn connect(
         Err(error) => return Err(Box::pin(explain_hang_up(error, address, attempt)).await),
     };
     check_server(address, &identity, options.on_data_loss, setting)?;
-    let mut dialect = Dialect {
-        key_prefix: options.key_prefix.clone().into_bytes(),
-        permits: permit_names(&options.namespace),
-        id: format!("{}!id", options.namespace).into_bytes(),
-        member: format!("{}!m", options.namespace).into_bytes(),
-        counters: format!("{}!c", options.namespace).into_bytes(),
-        shared_identity: format!("{}!i", options.namespace).into_bytes(),
-        scripts: BUNDLE.scripts.clone(),
-        capabilities: Capabilities::default(),
-        incarnation: identity.incarnation().into_bytes(),
-        literal: options.literal,
-        lossy: identity.lossy(),
-        is_slot: address.tag().is_some(),
-    };
+    let mut dialect = first_dialect(address, options, &identity);
     // E1 needs separate commands to run in order on one server, which a proxy does not promise.
     let limit = identity.is_opaque().then_some(Encoding::Script);
     let encoding = limit.or(options.encoding).unwrap_or(Encoding::Command);
@@ -150,6 +137,25 @@ pub(crate) async fn connect(
         has_pushes,
         verified_at,
     })
+}
+
+/// Returns the dialect of a server, before its optional commands are known.
+fn first_dialect(address: &Address, options: &RedisOptions, identity: &Identity) -> Dialect {
+    Dialect {
+        key_prefix: options.key_prefix.clone().into_bytes(),
+        permits: permit_names(&options.namespace),
+        id: format!("{}!id", options.namespace).into_bytes(),
+        member: format!("{}!m", options.namespace).into_bytes(),
+        counters: format!("{}!c", options.namespace).into_bytes(),
+        shared_identity: format!("{}!i", options.namespace).into_bytes(),
+        scripts: BUNDLE.scripts.clone(),
+        capabilities: Capabilities::default(),
+        incarnation: identity.incarnation().into_bytes(),
+        literal: options.literal,
+        lossy: identity.lossy(),
+        is_slot: address.tag().is_some(),
+        is_replicated: identity.is_replicated(),
+    }
 }
 
 /// Refuses a server that may not hold locks under `setting` (C3), which is the `configured` one until

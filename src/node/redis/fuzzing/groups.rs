@@ -38,6 +38,7 @@ pub(crate) fn dialect(config: &RouterConfig) -> Dialect {
         literal: false,
         lossy: None,
         is_slot: false,
+        is_replicated: false,
     }
 }
 

@@ -211,6 +211,12 @@ impl Batch {
         groups.any(|group| group.kind.relies_on_identity())
     }
 
+    /// Returns true if the batch releases a lock.
+    pub(crate) fn releases(&self) -> bool {
+        let mut firsts = self.groups.iter().filter_map(|it| it.requests.first());
+        firsts.any(|it| matches!(it.request, Request::Release { .. }))
+    }
+
     /// Prevents the batch from creating entries: acquires fail with `refusal`, and extends only
     /// keep existing entries.
     pub(crate) fn forbid_new_entries(&mut self, refusal: NodeError, answers: &mut Completions) {

@@ -37,9 +37,10 @@ use crate::node::redis::pipeline::script_reload::{is_released, makes_entries, ov
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::lease::Holder;
+use crate::proto::membership::seal::is_sealed;
 use crate::proto::node::message::{
-    Answer, CurrentHolder, IfMissing, Incarnation, NodeError, NodeErrorKind, NodeStatus, Reply,
-    Request, ViewId,
+    Answer, CurrentHolder, IfMissing, Incarnation, NodeError, NodeErrorKind, NodeState, NodeStatus,
+    Reply, Request, ViewId,
 };
 
 /// The effects of replies on the pipeline, apart from answers.
@@ -298,6 +299,22 @@ fn batch(
         completion.ask(GroupKind::Remaining(holders), held);
     }
     Ok(())
+}
+
+/// Marks the answers to releases if the server is sealed. Its replica is then about to be promoted, and
+/// keeps its entries without a quarantine (M7).
+pub(crate) fn mark_unreplicated(status: &NodeStatus, answers: &mut Completions) {
+    if status.standing() != NodeState::Quarantined
+        || !status.nonce.as_deref().is_some_and(is_sealed)
+    {
+        return;
+    }
+    for (_, answer) in answers {
+        if let Ok(reply @ (Reply::Released | Reply::Missing | Reply::Foreign)) = answer {
+            let was_held = *reply == Reply::Released;
+            *reply = Reply::Unreplicated { was_held };
+        }
+    }
 }
 
 /// Returns a BUSY reply without a remaining time.

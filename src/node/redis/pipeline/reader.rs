@@ -47,7 +47,7 @@ use crate::node::redis::connection::error::{broken, no_reply, replaced};
 use crate::node::redis::connection::handshake::Connection;
 use crate::node::redis::connection::stream::{Receiver, Sender};
 use crate::node::redis::pipeline::backlog::Backlog;
-use crate::node::redis::pipeline::completion::{Completion, Server, complete};
+use crate::node::redis::pipeline::completion::{Completion, Server, complete, mark_unreplicated};
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
 use crate::node::redis::pipeline::inbox::{Inbox, Next};
@@ -351,6 +351,9 @@ impl<'a> ConnectionReader<'a> {
             if !self.pipeline.member_check.lock().on_status(status) {
                 outcome = Err(NodeError::another_member());
             }
+        }
+        if self.dialect.is_replicated {
+            mark_unreplicated(&self.status, &mut answers);
         }
         let wants_check = self.dialect.is_monitored() && self.trust.wants_check(now);
         if wants_check && !self.in_flight.iter().any(CommandGroup::is_check) {

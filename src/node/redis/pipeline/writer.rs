@@ -59,6 +59,10 @@ const MIN_GATHERED_BATCH: f32 = 20.0;
 /// The weight of one batch in the moving average of batch sizes.
 const SIZE_SMOOTHING: f32 = 1.0 / 8.0;
 
+/// How often releases check whether a server with replicas is sealed. A promotion takes longer to follow
+/// its seal.
+const SEAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The usual size of a request, in bytes.
 const COMMAND_SIZE: usize = 160;
 
@@ -77,6 +81,8 @@ pub(crate) struct Writer {
     pub(crate) clock_hold: Option<ClockHold>,
     /// When the last reading of the server's clock becomes too old for a lock.
     read_clock_at: Instant,
+    /// When the last STATUS becomes too old to show that a release reaches the replicas.
+    read_seal_at: Instant,
     pub(crate) checks: Checks,
     window: Window,
     in_flight: InFlight,
@@ -126,6 +132,7 @@ impl Writer {
             status,
             clock_hold: None,
             read_clock_at: clock::now() + READ_INTERVAL,
+            read_seal_at: clock::now() + SEAL_CHECK_INTERVAL,
             checks,
             window: Window::default(),
             in_flight: InFlight::default(),
@@ -184,6 +191,11 @@ impl Writer {
             if needs_clock && now >= self.read_clock_at {
                 self.read_clock_at = now + READ_INTERVAL;
                 self.push(CommandGroup::new(GroupKind::Clock, Vec::new(), now));
+            }
+            // M7: a release on a sealed server may miss a replica that has been promoted already.
+            if self.dialect.is_replicated && now >= self.read_seal_at && batch.releases() {
+                self.read_seal_at = now + SEAL_CHECK_INTERVAL;
+                self.push(CommandGroup::new(GroupKind::Recheck, Vec::new(), now));
             }
             let check = self.check(&batch, now, evictions);
             match check {
