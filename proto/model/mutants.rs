@@ -487,6 +487,7 @@ mod proofs {
         with_a_silence_ignored: SilenceIgnored in ADDRESS_PARTITION,
         with_a_replica_that_has_reattached: SyncsIgnored in SENTINEL_FAILBACK,
         with_fewer_replicas_at_once: FewerAtOnce in ADDRESS_MOVES,
+        with_an_empty_list_as_a_proof: NoReplicaProves in UNSEEN_REPLICA,
         with_one_sentinel: OneSentinel in SENTINEL_PARTITION,
         with_sentinels_of_two_epochs: MixedEpochs in SENTINEL_FAILBACK,
         with_a_quarantine_by_half: HalfQuarantines in EVEN_SENTINELS,

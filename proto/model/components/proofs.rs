@@ -33,6 +33,8 @@ pub(crate) enum Mutant {
     SyncsIgnored,
     /// The remaining replicas prove a server as soon as one has left.
     FewerAtOnce,
+    /// A server without replicas proves itself.
+    NoReplicaProves,
     /// One sentinel is enough.
     OneSentinel,
     /// Sentinels count together whatever their `config-epoch`.
@@ -54,6 +56,8 @@ enum Fault {
     Freeze,
     /// The replica closes its link.
     Close,
+    /// The replica has attached only just before, and closes its link.
+    Visit,
     /// The replica stalls for six seconds.
     Stall,
     /// The link stays healthy, but the sentinels or new connections fail.
@@ -136,6 +140,12 @@ pub(crate) const ADDRESS_MOVES: Scenario = Scenario {
     ..ADDRESS_PARTITION
 };
 
+pub(crate) const UNSEEN_REPLICA: Scenario = Scenario {
+    fault: Fault::Visit,
+    replicas: 1,
+    ..ADDRESS_MOVES
+};
+
 fn at(step: u32) -> Instant {
     Instant::default() + Duration::from_secs(1_000) + step * Duration::from_secs(1) / STEPS
 }
@@ -193,7 +203,8 @@ impl Run {
                 link.heard_at = now;
             }
         }
-        let is_closed = has_fault && fault == Fault::Close || now == self.failback;
+        let is_closed =
+            has_fault && matches!(fault, Fault::Close | Fault::Visit) || now == self.failback;
         let is_gone = |it: &Link| is_closed || now > it.heard_at + REPLICATION_TIMEOUT * STEPS;
         self.links.retain(|it| !(it.is_far && is_gone(it)));
         if now == self.failback {
@@ -279,6 +290,13 @@ impl Run {
         {
             record.replicas = self.links.len();
         }
+        if self.is(Mutant::NoReplicaProves) && self.links.is_empty() {
+            seen.replicas.push(Replica {
+                address: "none".into(),
+                offset: u64::MAX,
+                lag: 0,
+            });
+        }
         self.offset += 1;
         seen
     }
@@ -335,10 +353,13 @@ impl Run {
     /// Returns whether no lease of the old primary outlasts its successor's quarantine, and whether it
     /// could grant at every step.
     fn explore(mut self) -> (bool, bool) {
-        (0..self.scenario.replicas).for_each(|index| self.attach(index == 0));
         let (mut last_lease, mut quarantined_at, mut never_stops) = (at(0), None, true);
         for now in 0..HORIZON * STEPS {
             self.now = now;
+            let is_visit = self.scenario.fault == Fault::Visit;
+            if now == FAULT_AT * STEPS * u32::from(is_visit) {
+                (0..self.scenario.replicas).for_each(|index| self.attach(index == 0));
+            }
             let may_quarantine = self.scenario.sentinels.1 == 0
                 || matches!(self.ask_sentinels(true), Authority::Quorum { .. });
             if (self.promotion..self.failback).contains(&now) && may_quarantine {
@@ -419,6 +440,7 @@ fn no_lease_of_an_old_primary_outlasts_the_quarantine_of_its_successor() {
         ADDRESS_PARTITION,
         ADDRESS_FAILBACK,
         ADDRESS_MOVES,
+        UNSEEN_REPLICA,
     ] {
         assert!(is_safe(scenario, None), "{scenario:?}");
     }

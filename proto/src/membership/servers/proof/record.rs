@@ -85,9 +85,11 @@ impl Replication {
     /// Returns true if the server has every replica that could be promoted, and none has reattached since
     /// the authority's last answer. One that has may have been the primary meanwhile (Y5).
     pub(super) fn has_expected_replicas(&self) -> bool {
-        self.record.as_ref().is_some_and(|it| {
+        let is_expected = |it: &Record| {
             (it.replicas, it.syncs) == (self.replicas.len(), self.syncs) && it.silence.is_none()
-        })
+        };
+        // A replica can come and be promoted between two checks, so an empty list proves nothing.
+        !self.replicas.is_empty() && self.record.as_ref().is_some_and(is_expected)
     }
 
     /// Returns true if the replicas will prove the server within a second.
@@ -139,7 +141,7 @@ impl Replication {
                     .is_some_and(|it| config_epoch > Some(it));
                 // The list of a primary lacks the replicas that are cut off, so it never lowers the number.
                 let known = replicas.unwrap_or(record.replicas);
-                record.replicas = known.max(self.replicas.len()).max(1);
+                record.replicas = known.max(self.replicas.len());
                 (record.config_epoch, record.syncs) = (config_epoch, self.syncs);
                 (record.fewer_since, record.silence) = (None, None);
             }
@@ -153,14 +155,13 @@ impl Replication {
     }
 
     /// Y5: a replica that has left may have been promoted, so the others prove nothing until the address
-    /// has had time to follow. Without any, the address is the only proof.
+    /// has had time to follow.
     fn expect_by_address(&self, record: &mut Record, cluster: Option<Cluster<'_>>) {
         let attached = self.replicas.len();
-        let wanted = attached.max(record.replicas.min(1));
         let since = record.fewer_since.unwrap_or(self.server_time);
         let has_followed = cluster.is_some_and(|it| self.age_of(since) > it.view.longest_ttl());
-        if wanted >= record.replicas || has_followed {
-            (record.replicas, record.fewer_since) = (wanted, None);
+        if attached >= record.replicas || has_followed {
+            (record.replicas, record.fewer_since) = (attached, None);
         } else {
             record.fewer_since = Some(since);
         }
