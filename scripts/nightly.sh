@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 
 stages=(
   minimum-rust features fuzz-targets metrics-version compatibility platforms installs
-  repetitions least-privilege documents object-store default-times rolling-restarts health
+  repetitions least-privilege documents object-store default-times healthy-pairs rolling-restarts health
   benches data-loss instructions lone simulation recovery torture slewed-clocks deployments tla model
 )
 
@@ -77,6 +77,10 @@ stage_default-times() {
 }
 
 # A busy machine uses up their time budget.
+stage_healthy-pairs() {
+  RINGLOCK_EXTENT=whole test_matching --all-features --test cluster -- --ignored --nocapture silent_replica::healthy
+}
+
 stage_rolling-restarts() {
   RINGLOCK_CONCURRENT_ROWS=3 test_matching --all-features --test cli -- --ignored --nocapture rolling_restarts
 }

@@ -23,4 +23,5 @@ mod pauses;
 mod raise_fences;
 mod rebalancing;
 mod renewal;
+mod silent_replica;
 mod virtual_ip;

@@ -16,7 +16,9 @@ use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::DEADLINE_MARGIN;
 use ringlock_test_support::process::{ServerProcess, free_port};
 use ringlock_test_support::service::{ENTERPRISE_SHARDED, Service};
-use ringlock_test_support::{KEY, RedisServer, TEST_TIMEOUT, eventually, name, until_ok};
+use ringlock_test_support::{
+    KEY, RedisServer, TEST_TIMEOUT, eventually, name, until_ok, wait_until,
+};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tempfile::TempDir;
@@ -309,8 +311,8 @@ async fn renewed_certificates_are_picked_up() {
 /// address of the service `main`.
 fn start_sentinel(authority: &Authority, primary: u16) -> (ServerProcess, u16) {
     let (certificate, key) = authority.sign("sentinel", &["localhost"], Term::Running);
-    let file = authority.directory.path().join("sentinel.conf");
     let port = free_port("127.0.0.1");
+    let file = authority.directory.path().join(format!("{port}.conf"));
     let settings = format!(
         "port 0\ntls-port {port}\nbind 127.0.0.1\ndir {}\ntls-cert-file {}\n\
          tls-key-file {}\ntls-ca-cert-file {}\ntls-replication yes\n\
@@ -333,7 +335,7 @@ fn start_sentinel(authority: &Authority, primary: u16) -> (ServerProcess, u16) {
 #[tokio::test]
 async fn a_certificate_may_be_for_another_name_that_is_configured() {
     let authority = Authority::new();
-    let (_server, port) = authority.server(&["localhost"], Term::Running);
+    let (server, port) = authority.server(&["localhost"], Term::Running);
     let by_address = || authority.trusted(builder("127.0.0.1", &[port]));
     let error = refused(by_address()).await;
     assert_reported(&error, NodeErrorKind::Unsuitable, &["tls.name"]);
@@ -346,7 +348,8 @@ async fn a_certificate_may_be_for_another_name_that_is_configured() {
     drop(router.acquire(KEY).await.unwrap());
     assert!(router.shutdown().await);
 
-    let (_sentinel, port) = start_sentinel(&authority, port);
+    let primary = port;
+    let (_sentinel, port) = start_sentinel(&authority, primary);
     let by_sentinel = |host: &str| {
         let url = format!("rediss+sentinel://{host}:{port}/main");
         authority.trusted(Router::builder().node("a", url))
@@ -354,6 +357,18 @@ async fn a_certificate_may_be_for_another_name_that_is_configured() {
     let router = by_sentinel("localhost").connect().await.unwrap();
     drop(router.acquire(KEY).await.unwrap());
     refused(by_sentinel("127.0.0.1")).await;
+
+    // A majority of two includes the one that only the first names, by its address.
+    let (_second, second_port) = start_sentinel(&authority, primary);
+    wait_until(TEST_TIMEOUT, "the first sentinel knows the second", || {
+        let file = authority.directory.path().join(format!("{port}.conf"));
+        let settings = std::fs::read_to_string(file).unwrap();
+        settings.contains(&format!("known-sentinel main 127.0.0.1 {second_port}"))
+    });
+    router.shutdown().await;
+    server.flush();
+    let router = by_sentinel("localhost").init(Init::Now).connect().await;
+    drop(router.unwrap().acquire(KEY).await.unwrap());
 }
 
 /// A self-signed certificate that is its own authority, as `openssl req -x509`

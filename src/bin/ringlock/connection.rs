@@ -215,7 +215,7 @@ impl WaitNotice {
 }
 
 /// The next step after a command has stopped waiting for a bootstrap.
-pub(crate) const RESUME_ADVICE: &str = "run the command again, and the wait continues. If an old primary could not be stopped, first see \"Replica promotion\" in the guide's Deployment page";
+pub(crate) const RESUME_ADVICE: &str = "run the command again, and the wait continues";
 
 fn not_ready(remaining: Option<Duration>) -> Failure {
     let Some(left) = remaining.map(span) else {

@@ -8,7 +8,7 @@ use ringlock_test_support::{RedisCluster, RedisServer};
 use serde_json::Value;
 
 use crate::support::operator::succeed;
-use crate::support::testbed::{SHORT, Testbed, until};
+use crate::support::testbed::{SHORT, Testbed, states, until};
 
 /// Starts a primary, and `replicas` replicas that are in sync with it.
 fn replicated(replicas: usize) -> (RedisServer, Vec<RedisServer>) {
@@ -52,6 +52,47 @@ fn check(testbed: &Testbed) -> Value {
         .find(|check| check["check"] == "failover")
         .unwrap()
         .clone()
+}
+
+/// Returns the command that `text` has between backquotes.
+fn advised(text: &str) -> &str {
+    let mut quoted = text.split('`').skip(1).step_by(2);
+    quoted.find(|it| it.contains("readmit")).unwrap()
+}
+
+#[test]
+fn a_silent_replica_stops_a_single_node_until_the_advised_command_has_run() {
+    let (primary, replicas) = replicated(1);
+    let testbed = Testbed::from_servers(vec![primary], 1);
+    testbed.init();
+    assert_eq!(check(&testbed)["verdict"], "ok");
+    let port = replicas[0].info("tcp_port").unwrap();
+    replicas[0].freeze();
+    until("status fails", || testbed.run(&["status"]).code == 4);
+    let (text, json) = testbed.both(&["status"], 4);
+    assert!(text.starts_with("no key can be locked"), "{text}");
+    assert_eq!(states(&json), [("a", "unproven")]);
+    let run = testbed.run(&["exec", "k", "-n", "--", "true"]);
+    assert!(run.stderr.contains(&format!("{port} is silent")), "{run:?}");
+    assert_eq!(advised(&text), advised(&run.stderr));
+    // Only naming the node says that its replica was not promoted.
+    assert_eq!(testbed.run(&["readmit", "--wait"]).code, 4);
+    succeed(&testbed, advised(&text));
+    succeed(&testbed, "ringlock exec k -n -- true && ringlock status");
+}
+
+#[test]
+fn one_silent_replica_of_three_nodes_is_reported_and_can_be_given_up() {
+    let (primary, replicas) = replicated(1);
+    let servers = vec![primary, RedisServer::start(), RedisServer::start()];
+    let testbed = Testbed::from_servers(servers, 3);
+    testbed.init();
+    replicas[0].freeze();
+    until("doctor warns", || check(&testbed)["verdict"] == "warn");
+    succeed(&testbed, "ringlock exec k -n -- true");
+    let (text, _) = testbed.both(&["status"], 0);
+    succeed(&testbed, advised(&text));
+    assert_eq!(check(&testbed)["verdict"], "ok");
 }
 
 #[test]
