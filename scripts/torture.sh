@@ -30,13 +30,19 @@
 # The deployment presets mix `ringlock exec` jobs and these events with kills, flushes,
 # pauses and network faults. They check exclusion, fence order and recovery at the end.
 #
-#   failover  promotions that leave the old primary running with its connections; seals
-#   sentinel  SENTINEL FAILOVER on a real Sentinel; seals
+#   failover  promotions that leave the old primary running with its connections; seals; partitions
+#   sentinel  SENTINEL FAILOVER on a real Sentinel; seals; partitions
 #   stale     jobs with an old address, a shorter max_ttl or no key_prefix in their file
 #   partial   jobs that name only some nodes; restarts from snapshots while no router runs
 #   blackout  total data loss, empty or from snapshots, with and without running routers
 #
-# The seed also selects the cluster: three consecutive seeds cover all sizes, and odd seeds
+# With one or two nodes, `failover` and `sentinel` have partitions instead of seals. One or both
+# primaries are cut off with some holders and one of three sentinels, the replicas are promoted,
+# and jobs on the other side ask for the same keys. That happens in a second cluster, which only
+# the CLI uses; its keys begin with `partition/`. It needs Linux.
+#
+# The seed also selects the cluster. `failover` has 3, 1, 2 or 5 nodes by the seed modulo 4, and
+# `sentinel` 3, 1 or 2 by the seed modulo 3. Four consecutive seeds cover all sizes, and odd seeds
 # give `stale` a key_prefix. --minutes is at least 1, and a run is extended until each of
 # its events has occurred. TORTURE_CLI names another CLI for the jobs. Runs may share a
 # machine, one per core: with more, a seal can expire before `ringlock seal` has reported it.

@@ -4,15 +4,16 @@
 //! Three things run side by side, all drawn from the seed: the planned faults, a stream of CLI
 //! jobs, and a sequence of *events*. They stay within the assumptions of the protocol:
 //!
-//! * Events run one at a time, so at most one node has a replaced server that still runs. That is
-//!   fewer than half of the nodes, except behind Sentinel, where the old primary stays reachable.
+//! * If a replica closes its link to be promoted, the address follows promptly for every client.
+//! * Behind a plain address, a partitioned replica is promoted only after it has been silent for
+//!   some seconds, and jobs run on the old side all the time.
 //! * A job with a stale file or a URL list never meets only empty servers (`crate::anchors`).
 //! * After a total data loss, the first process to act has the real `max_ttl` (`outage`).
 //!
 //! The modules:
 //!
 //! * `schedule`: draws the events and the jobs' configurations
-//! * `failover`, `outage`: carry out the events
+//! * `failover`, `outage`, `partition`: carry out the events
 //! * `cli`, `job`, `jobs`: command lines, one job, and the stream of jobs
 //! * `coverage`: checks that a run exercised its preset
 
@@ -22,6 +23,7 @@ mod failover;
 mod job;
 mod jobs;
 mod outage;
+mod partition;
 mod schedule;
 
 use std::path::Path;
@@ -35,6 +37,7 @@ use crate::deployment::cli::Cli;
 pub(crate) use crate::deployment::coverage::gaps as coverage_gaps;
 pub(crate) use crate::deployment::job::run_command as run_job_command;
 use crate::deployment::jobs::{Jobs, LANES};
+use crate::deployment::partition::Partitions;
 use crate::deployment::schedule::{Event, Schedule};
 use crate::fault_injector::FaultInjector;
 use crate::fault_schedule::Planned;
@@ -50,7 +53,7 @@ pub(crate) fn run(
     plan: Vec<Planned>,
 ) -> Vec<String> {
     let began = Instant::now();
-    let cli = Cli::new(&injector.testbed, sockets);
+    let cli = Cli::new(settings.layout(), injector.testbed.urls(), sockets);
     let jobs = Jobs::new(&injector.testbed, &cli, history);
     std::thread::scope(|scope| {
         // Also after a panic, because the scope waits for the lanes.
@@ -61,7 +64,7 @@ pub(crate) fn run(
         }
         let faults = scope.spawn(|| injector.carry_out(plan, began));
         let mut schedule = Schedule::new(settings, 0);
-        let mut failures = Vec::new();
+        let (mut failures, mut partitions) = (Vec::new(), None);
         while !schedule.has_drawn_every_event()
             || began.elapsed() + FAULTS_STOPPED < settings.length
         {
@@ -72,6 +75,9 @@ pub(crate) fn run(
                 Event::Failover(event) => failover::fail_over(injector, event),
                 Event::Seal(event, then) => failover::seal(injector, &cli, event, *then),
                 Event::Outage(event) => outage::run(injector, &jobs, event),
+                Event::Partition(event) => partitions
+                    .get_or_insert_with(|| Partitions::start(settings.layout(), history, sockets))
+                    .run(injector, event),
                 Event::Change => reweight(injector),
             };
             if let Err(error) = result {

@@ -294,6 +294,9 @@ pub(crate) enum Fault {
     Superseded { node: String },
     /// `SENTINEL FAILOVER`. It lasts until Sentinel has demoted the old primary.
     SentinelFailover { node: String },
+    /// A partition separates the primaries of these nodes, and some jobs, from the replicas, which
+    /// are promoted. It strikes a cluster of its own.
+    Partitioned { nodes: Vec<String> },
     /// `ringlock seal` succeeded; a restart or a failover follows.
     Sealed { node: String, then: AfterSeal },
     /// These servers restarted together.
@@ -378,7 +381,10 @@ impl Fault {
             | Self::Stepped { node, .. }
             | Self::Full { node }
             | Self::DiskFull { node } => Some(node),
-            Self::Paused { .. } | Self::WorkerKilled { .. } | Self::Outage { .. } => None,
+            Self::Paused { .. }
+            | Self::WorkerKilled { .. }
+            | Self::Outage { .. }
+            | Self::Partitioned { .. } => None,
         }
     }
 

@@ -74,9 +74,9 @@ pub(crate) enum Preset {
     /// All members are restarted without their data, one after the other and faster than any is
     /// readmitted; then there is a quiet time.
     Rolling,
-    /// Replicas are promoted while the old primaries keep their connections; seals.
+    /// Replicas are promoted while the old primaries keep their connections; partitions; seals.
     Failover,
-    /// `SENTINEL FAILOVER` in clusters of one to three nodes; seals.
+    /// `SENTINEL FAILOVER` in clusters of one to three nodes; partitions; seals.
     Sentinel,
     /// CLI jobs with outdated config files; total data loss while routers run.
     Stale,

@@ -15,7 +15,6 @@ use crate::history::Setup;
 use crate::layout::Layout;
 use crate::server::has_state;
 use crate::settings::{MAX_TTL, PERMITS, SEMAPHORE, VIEW_LEASE};
-use crate::testbed::Testbed;
 
 /// The `max_ttl` of [`Setup::ShortMaxTtl`].
 const OLD_MAX_TTL: Duration = Duration::from_millis(600);
@@ -38,11 +37,11 @@ pub(super) struct Cli {
 }
 
 impl Cli {
-    pub(super) fn new(testbed: &Testbed, directory: &Path) -> Self {
+    pub(super) fn new(layout: Layout, urls: Vec<(String, String)>, directory: &Path) -> Self {
         Self {
             program: program(),
-            layout: testbed.layout,
-            urls: testbed.urls().into_iter().collect(),
+            layout,
+            urls: urls.into_iter().collect(),
             former: RedisServer::start(),
             directory: directory.into(),
             files: AtomicU32::new(0),

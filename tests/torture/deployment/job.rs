@@ -76,6 +76,10 @@ impl Job {
         }
     }
 
+    pub(super) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Whether the command has started.
     pub(super) fn is_granted(&self) -> bool {
         self.heartbeats.exists()

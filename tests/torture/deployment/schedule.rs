@@ -14,9 +14,16 @@ use crate::history::{AfterSeal, Restart, Setup};
 use crate::layout::Layout;
 use crate::settings::{HOT_KEYS, KEYS, Preset, Settings, WORKERS, key};
 
+/// The sentinels of a cluster that is partitioned. One of them stays on the old side.
+pub(super) const SENTINELS: usize = 3;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EventKind {
     Failover,
+    /// One primary is cut off with some holders, and replaced.
+    Partition,
+    /// Both primaries of two nodes are.
+    DoublePartition,
     SealAndRestart,
     SealAndFailover,
     /// Some servers restart from snapshots while no router runs.
@@ -44,12 +51,16 @@ pub(super) enum SetupKind {
 /// Returns the deck of events of a preset.
 pub(super) fn event_kinds(preset: Preset, layout: &Layout) -> Vec<EventKind> {
     use EventKind::{
-        Change, Failover, ForgottenLoss, PartialRestore, SealAndFailover, SealAndRestart,
-        TotalRestore, WitnessedLoss,
+        Change, DoublePartition, Failover, ForgottenLoss, PartialRestore, Partition,
+        SealAndFailover, SealAndRestart, TotalRestore, WitnessedLoss,
     };
     match preset {
-        // A seal needs a majority of other nodes.
-        Preset::Sentinel if layout.members < 3 => vec![Failover],
+        // A seal needs a majority of other nodes. Without one, a primary that is cut off also
+        // confirms the view alone.
+        Preset::Failover | Preset::Sentinel if layout.members == 1 => vec![Failover, Partition],
+        Preset::Failover | Preset::Sentinel if layout.members == 2 => {
+            vec![Failover, Partition, DoublePartition]
+        }
         Preset::Failover | Preset::Sentinel => {
             vec![Failover, Failover, SealAndRestart, SealAndFailover]
         }
@@ -80,6 +91,7 @@ pub(super) enum Event {
     Failover(NodeEvent),
     Seal(NodeEvent, AfterSeal),
     Outage(Outage),
+    Partition(Partition),
     Change,
 }
 
@@ -93,6 +105,20 @@ pub(super) struct NodeEvent {
     pub(super) overlap: Duration,
     /// A worker that restarts after the failover, and so connects to the new primary.
     pub(super) redeployed: Option<u32>,
+}
+
+/// Primaries are cut off with some holders, and their replicas are promoted.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Partition {
+    pub(super) nodes: Vec<String>,
+    /// Which sentinel is on the old side, if there are any.
+    pub(super) sentinel: usize,
+    /// How long the holders have their keys before, so that it begins anywhere between renewals.
+    pub(super) lead: Duration,
+    /// When the replicas are promoted. Behind Sentinel, Sentinel decides.
+    pub(super) promotion_delay: Duration,
+    /// How long it goes on after the new side's first grants.
+    pub(super) stay: Duration,
 }
 
 /// Several servers restart together.
@@ -175,6 +201,8 @@ impl Schedule {
                 };
                 Event::Seal(self.node_event(), AfterSeal::Restart(restart))
             }
+            EventKind::Partition => Event::Partition(self.partition(1)),
+            EventKind::DoublePartition => Event::Partition(self.partition(2)),
             EventKind::Change => Event::Change,
             kind => Event::Outage(self.outage(kind)),
         }
@@ -191,6 +219,17 @@ impl Schedule {
             lag: self.millis(0..600),
             overlap: self.millis(3_000..12_000),
             redeployed: self.random.random_bool(0.75).then_some(worker),
+        }
+    }
+
+    fn partition(&mut self, primaries: usize) -> Partition {
+        Partition {
+            nodes: self.nodes(primaries),
+            sentinel: self.random.random_range(0..SENTINELS),
+            lead: self.millis(0..2_000),
+            // Any sooner, and the old side could not yet tell that its replica is silent.
+            promotion_delay: self.millis(4_000..7_000),
+            stay: self.millis(2_000..6_000),
         }
     }
 
@@ -246,6 +285,10 @@ impl Schedule {
     /// Draws at least one node, but not all.
     fn some_nodes(&mut self) -> Vec<String> {
         let count = self.random.random_range(1..self.layout.members);
+        self.nodes(count)
+    }
+
+    fn nodes(&mut self, count: usize) -> Vec<String> {
         let mut nodes = index::sample(&mut self.random, self.layout.members, count).into_vec();
         nodes.sort_unstable();
         nodes.into_iter().map(name).collect()
