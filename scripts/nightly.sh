@@ -116,17 +116,17 @@ stage_torture() {
 
 stage_slewed-clocks() { each scripts/torture.sh --minutes "$minutes" --slewed --preset -- all majority rolling kills; }
 
-stage_deployments() { each with_three_seeds -- failover sentinel stale partial blackout; }
+stage_deployments() { each with_four_seeds -- failover sentinel stale partial blackout; }
 
 stage_tla() { scripts/tla.sh; }
 
 stage_model() { scripts/model.sh; }
 
-# The seed selects the size of the cluster, and three consecutive seeds cover all sizes.
-with_three_seeds() {
-  third=$(LC_ALL=C awk -v minutes="$minutes" 'BEGIN { print (minutes < 3 ? 1 : minutes / 3) }')
-  each scripts/torture.sh --minutes "$third" --preset "$1" --seed -- \
-    "$RINGLOCK_SEED" $((RINGLOCK_SEED + 1)) $((RINGLOCK_SEED + 2))
+# The seed selects the size of the cluster, and four consecutive seeds cover all sizes.
+with_four_seeds() {
+  quarter=$(LC_ALL=C awk -v minutes="$minutes" 'BEGIN { print (minutes < 4 ? 1 : minutes / 4) }')
+  each scripts/torture.sh --minutes "$quarter" --preset "$1" --seed -- \
+    "$RINGLOCK_SEED" $((RINGLOCK_SEED + 1)) $((RINGLOCK_SEED + 2)) $((RINGLOCK_SEED + 3))
 }
 
 # each COMMAND... -- ARGUMENT...: runs the command with each argument, also after a failure.

@@ -43,6 +43,7 @@ impl Layout {
         // Consecutive seeds cover every size, with and without a key prefix.
         let members = match preset {
             Preset::Sentinel => [3, 1, 2][(seed % 3) as usize],
+            Preset::Failover => [3, 1, 2, 5][(seed % 4) as usize],
             _ => [3, 3, 5][(seed % 3) as usize],
         };
         // A quorum masks the fault of a single node, so most runs have one replica.
