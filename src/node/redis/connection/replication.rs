@@ -11,6 +11,7 @@ use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
 use crate::node::redis::resp::parser::{Replies, Value};
+use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::membership::proof::{Record, Replica, Replication, Update};
 use crate::proto::node::message::NodeError;
 
@@ -23,6 +24,16 @@ pub(crate) trait Link {
 impl Link for Exchange<'_> {
     async fn send(&mut self, commands: Vec<u8>, replies: usize) -> Result<Vec<u8>, NodeError> {
         self.ask(|out| *out = commands, replies).await
+    }
+}
+
+impl Exchange<'_> {
+    /// Returns true if the hash `member` has a view with `on_data_loss = "wait"`.
+    pub(crate) async fn has_waiting_view(&mut self, member: &[u8]) -> Result<bool, NodeError> {
+        let answer = self
+            .ask(|out| command(out, &[b"HGET", member, b"doc"]), 1)
+            .await?;
+        Ok(Replies::new(&answer).bulk().map(stamp::stored_setting) == Some(OnDataLoss::Wait))
     }
 }
 

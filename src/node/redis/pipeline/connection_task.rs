@@ -165,19 +165,24 @@ impl ConnectionTask {
             return Ok((connection, None));
         };
         let mut proving = Box::new(Proving::new(connection.server.clone(), *check));
-        if setting == OnDataLoss::Wait {
-            attempt.set_step("the server has not proved that it is still the primary");
+        attempt.set_step("the server has not proved that it is still the primary");
+        let mut exchange = Exchange::resume(connection.stream, &self.address);
+        // A process with `continue` may use a cluster that waits, as the CLI does to manage one.
+        if setting == OnDataLoss::Wait
+            || exchange
+                .has_waiting_view(&connection.dialect.member)
+                .await?
+        {
             let node = ProvedNode {
                 name: &self.name,
                 address: &self.address,
                 options: &self.options,
                 pipeline: &self.pipeline,
             };
-            let mut exchange = Exchange::resume(connection.stream, &self.address);
             Box::pin(proving.begin(node, &mut exchange, is_first)).await?;
-            connection.is_unverified |= exchange.is_unverified;
-            connection.stream = exchange.stream;
         }
+        connection.is_unverified |= exchange.is_unverified;
+        connection.stream = exchange.stream;
         Ok((connection, Some(proving)))
     }
 
