@@ -36,9 +36,17 @@ pub(crate) struct Address {
     /// Whether this is one of the node's sentinels, which have their own credentials.
     pub(super) is_sentinel: bool,
     pub(crate) database: u64,
+    #[cfg_attr(
+        not(feature = "tls-no-provider"),
+        expect(dead_code, reason = "only TLS needs it")
+    )]
     pub(crate) tls: TlsConfig,
     /// The hosts of a Sentinel or Redis Cluster URL. Those servers report IP addresses, while
     /// certificates are issued for names.
+    #[cfg_attr(
+        not(feature = "tls-no-provider"),
+        expect(dead_code, reason = "only TLS needs it")
+    )]
     pub(crate) names: Vec<String>,
     /// The URL without credentials.
     shown: String,

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::membership::configuration::cluster_name::origin;
 use crate::membership::configuration::data_loss::OnDataLoss;
 use crate::membership::configuration::shortfall::{Shortfall, keeps_permit_limits};
 use crate::membership::configuration::topology::{Node, PermitLimit, Topology};
@@ -268,14 +267,10 @@ impl Goal {
         goal
     }
 
-    /// Makes `view`, which has a higher epoch, the view to store on the `servers` (T6). If it has
-    /// another origin, it may be an old snapshot. Only one server then stores it, so that the next
-    /// bootstrap finds both views (T11).
+    /// Makes `view`, which has a higher epoch, the view to store on the `servers` (T6). If each of them
+    /// must keep a foreign view, the first stores it all the same, so that the next bootstrap finds both (T11).
     pub(super) fn replace_known_view(&mut self, view: View, servers: &[String]) {
-        let is_unrelated = |known: &View| origin(known.cluster()) != origin(view.cluster());
-        if self.known_view.as_ref().is_some_and(is_unrelated)
-            || servers.iter().all(|it| self.keep_view_on.contains(it))
-        {
+        if servers.iter().all(|it| self.keep_view_on.contains(it)) {
             self.keep_view_on = servers[1..].iter().cloned().collect();
         }
         self.known_view = Some(view);
