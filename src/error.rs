@@ -124,7 +124,7 @@ pub enum Error {
     /// Too few nodes have recently confirmed this router's view of the membership, so the key may
     /// have moved to other nodes.
     #[error(
-        "{key}: fewer than {needed} nodes of the cluster confirm the view: {}",
+        "{key}: too few nodes confirm the view (needed: {needed}): {}",
         unconfirmed_reason(causes)
     )]
     Unconfirmed {

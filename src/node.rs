@@ -16,7 +16,7 @@ use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::Reached;
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::membership::member_check::ExpectedMember;
-use crate::proto::membership::proof::Doubt;
+use crate::proto::membership::proof::{Doubt, Resolution};
 use crate::proto::node::lossy::Lossy;
 pub use crate::proto::node::message::{Answer, Reply, Request};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeState};
@@ -139,10 +139,11 @@ pub trait Node: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Gives up the server's silent replicas, which an operator says were not promoted (Y8).
+    /// Ends the silence of a replica, if `resolution` allows that (Y8). Returns true if that has made the
+    /// node Absent.
     #[doc(hidden)]
-    fn dismiss_silent_replicas(&self) -> BoxFuture<'_, Result<(), NodeError>> {
-        Box::pin(std::future::ready(Ok(())))
+    fn resolve_silence(&self, _resolution: Resolution) -> BoxFuture<'_, Result<bool, NodeError>> {
+        Box::pin(std::future::ready(Ok(false)))
     }
 
     /// Returns true if the node's server evicts locks when its memory is full.

@@ -87,7 +87,7 @@ impl Confirmations {
     /// Returns the latest instant at which half of the nodes are known to have served `view`. It is
     /// computed again only if the last result is before `good_enough`.
     #[inline]
-    pub fn confirmed_at(&self, view: &View, good_enough: Instant) -> Instant {
+    fn confirmed_at(&self, view: &View, good_enough: Instant) -> Instant {
         let known = Instant::from_nanos(self.confirmed_at.load(Ordering::Relaxed));
         if known >= good_enough {
             return known;

@@ -61,7 +61,7 @@ pub(crate) struct ViewNodes {
     handles: Vec<NodeHandle>,
     /// When the router switched to this view.
     pub(crate) created_at: Instant,
-    pub(crate) confirmations: Arc<Confirmations>,
+    pub(crate) confirmations: Confirmations,
     /// Concurrent operations share one STATUS probe per node (G3). Otherwise a backlog would
     /// multiply its own load.
     probes: Vec<LatestProbe>,
@@ -91,7 +91,6 @@ impl ViewNodes {
         refresh: Arc<RefreshSignal>,
     ) -> Self {
         let longest_ttl = view.longest_ttl();
-        let confirmations = Arc::new(Confirmations::new(handles.len()));
         for (handle, node) in handles.iter().zip(view.indices()) {
             handle.meter.set_out(view.out().contains(&*handle.name));
             handle.node.set_longest_ttl(longest_ttl);
@@ -99,12 +98,11 @@ impl ViewNodes {
             handle.node.set_expected_member(&ExpectedMember {
                 view: Arc::clone(&view),
                 node,
-                confirmations: Arc::clone(&confirmations),
             });
         }
         Self {
             view,
-            confirmations,
+            confirmations: Confirmations::new(handles.len()),
             probes: handles.iter().map(|_| Mutex::default()).collect(),
             handles,
             created_at: clock::now(),

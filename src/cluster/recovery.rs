@@ -2,4 +2,5 @@
 
 pub(crate) mod alias;
 pub(crate) mod bootstrap;
+pub(crate) mod silences;
 pub(crate) mod surveyor;

@@ -36,7 +36,7 @@ use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::{MIN_CHECK_INTERVAL, Reached};
 use crate::proto::membership::member_check::ExpectedMember;
-use crate::proto::membership::proof::Doubt;
+use crate::proto::membership::proof::{Doubt, Resolution, Times};
 use crate::proto::node::lossy::Lossy;
 use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
@@ -250,27 +250,30 @@ impl Node for RedisNode {
         self.pipeline.proof.doubt.lock().clone()
     }
 
-    fn dismiss_silent_replicas(&self) -> BoxFuture<'_, Result<(), NodeError>> {
-        Box::pin(async {
+    fn resolve_silence(&self, resolution: Resolution) -> BoxFuture<'_, Result<bool, NodeError>> {
+        Box::pin(async move {
             let attempt = self.query_attempt();
             let setting = self.pipeline.evictions.on_data_loss();
-            let dismissed = attempt.limit(async {
+            let resolved = attempt.limit(async {
                 let connection =
                     handshake::connect(&self.address, &self.options, setting, &attempt).await?;
                 let mut exchange = Exchange::resume(connection.stream, &self.address);
-                if let Some(mut check) = connection.replication
-                    && let Some(update) = check.run(&mut exchange, None).await?.dismiss()
-                {
-                    check.run(&mut exchange, Some(&update)).await?;
-                }
-                Ok(())
+                let Some(mut check) = connection.replication else {
+                    return Ok(false);
+                };
+                let update = check.run(&mut exchange, None).await?.resolve(resolution);
+                let is_serving = check.run(&mut exchange, update.as_ref()).await?.is_serving;
+                self.pipeline.proof.changed.notify_one();
+                Ok(update.is_some() && !is_serving)
             });
-            (dismissed.await).unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))
+            (resolved.await).unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))
         })
     }
 
     fn set_expected_member(&self, member: &ExpectedMember) {
-        self.pipeline.proof.set_member(member);
+        self.pipeline
+            .proof
+            .set_times(Times::from_view(&member.view));
         let must_replace = self.pipeline.member_check.lock().expect(member.clone());
         if must_replace {
             self.pipeline.replace_connection(Instant::MAX);

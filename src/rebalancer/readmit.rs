@@ -10,6 +10,7 @@ use crate::cluster::control::timers;
 use crate::lease::resume::resume_on_drop;
 use crate::proto::membership::failover::forget_failures;
 use crate::proto::membership::placeholder::excluded_at;
+use crate::proto::membership::proof::Resolution;
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
 use crate::rebalancer::executor::{Executor, POLL_INTERVAL};
@@ -55,7 +56,12 @@ impl Rebalancer {
         // Y8: naming a node is the operator's word that its silent replica was not promoted.
         let named = view_nodes.handles().iter();
         for handle in named.filter(|it| nodes.contains(&*it.name) && it.node.doubt().is_some()) {
-            if handle.node.dismiss_silent_replicas().await.is_err() {
+            if handle
+                .node
+                .resolve_silence(Resolution::Dismissed)
+                .await
+                .is_err()
+            {
                 let nodes = vec![(handle.name.to_string(), Obstacle::Silent)];
                 return Err(RebalanceError::Blocked { nodes });
             }

@@ -147,8 +147,8 @@ pub(crate) fn unproven(node: &str, reason: &str) {
 
 /// A node's server is the primary again, after another one may have been.
 #[cfg(feature = "redis")]
-pub(crate) fn primary_returned(node: &str) {
-    emit!(WARN, NODE, event = "primary_returned", node = %Plain(node), "another server may have been the primary for a while: the node's data is treated as lost");
+pub(crate) fn primary_returned(address: &str) {
+    emit!(WARN, NODE, event = "primary_returned", address = %Plain(address), "another server may have been the primary for a while: the node's data is treated as lost");
 }
 
 /// A server's wall clock was stepped forward.

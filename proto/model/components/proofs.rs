@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use ringlock_proto::membership::proof::{
-    Authority, Cluster, Prover, Record, Replica, Replication, SentinelReply, SentinelVotes, Step,
-    Update, lease_limit, proof_interval,
+    Authority, Doubt, Prover, Record, Replica, Replication, Resolution, SentinelReply,
+    SentinelVotes, Step, Times, Update, lease_limit,
 };
 use ringlock_proto::membership::view::View;
 use ringlock_proto::time::Instant;
@@ -33,10 +33,10 @@ pub(crate) enum Mutant {
     SyncsIgnored,
     /// The remaining replicas prove a server as soon as one has left.
     FewerAtOnce,
-    /// A server without replicas proves itself.
-    NoReplicaProves,
     /// One sentinel is enough.
     OneSentinel,
+    /// The sentinels that reply are believed about their number.
+    SentinelsNotStored,
     /// Sentinels count together whatever their `config-epoch`.
     MixedEpochs,
     /// Half of the sentinels are enough for a quarantine.
@@ -70,6 +70,8 @@ pub(crate) struct Scenario {
     fault: Fault,
     /// How many sentinels there are on the near side, and in all. Without any, the node has a plain address.
     sentinels: (usize, usize),
+    /// Whether the near sentinels restart without their state during the fault.
+    is_sentinel_reset: bool,
     replicas: usize,
     /// When the far replica may be promoted.
     promotions: &'static [u32],
@@ -94,6 +96,7 @@ const STEPS: u32 = 10;
 pub(crate) const SENTINEL_PARTITION: Scenario = Scenario {
     fault: Fault::Partition,
     sentinels: (1, 3),
+    is_sentinel_reset: false,
     replicas: 1,
     promotions: &[10, 11, 15, 40],
     restarts: &[NEVER, 12, 20, 50, 75, 100],
@@ -102,6 +105,10 @@ pub(crate) const SENTINEL_PARTITION: Scenario = Scenario {
 };
 pub(crate) const SECOND_REPLICA: Scenario = Scenario {
     replicas: 2,
+    ..SENTINEL_PARTITION
+};
+pub(crate) const RESET_SENTINEL: Scenario = Scenario {
+    is_sentinel_reset: true,
     ..SENTINEL_PARTITION
 };
 /// The far half names the replica, which only a forced promotion achieves.
@@ -124,6 +131,10 @@ pub(crate) const ADDRESS_PARTITION: Scenario = Scenario {
     sentinels: (0, 0),
     promotions: &[13, 15, 40],
     ..SENTINEL_PARTITION
+};
+pub(crate) const ADDRESS_WITH_TWO_REPLICAS: Scenario = Scenario {
+    replicas: 2,
+    ..ADDRESS_PARTITION
 };
 pub(crate) const ADDRESS_FAILBACK: Scenario = Scenario {
     failbacks: &[20, 24, 50, 80],
@@ -225,7 +236,10 @@ impl Run {
     fn ask_sentinels(&self, is_far: bool) -> Authority {
         let (near, all) = self.scenario.sentinels;
         let is_cut = matches!(self.scenario.fault, Fault::Partition | Fault::Freeze);
-        let mut votes = SentinelVotes::default();
+        let recorded = self.record.as_ref().map_or(0, |it| it.sentinels);
+        let has_minimum =
+            !(is_far || self.is(Mutant::OneSentinel) || self.is(Mutant::SentinelsNotStored));
+        let mut votes = SentinelVotes::new(recorded * usize::from(has_minimum));
         for index in 0..all {
             // The far sentinels learn of a promotion a second apart. Of a failback, the first learns at
             // once and the others much later, so only the near ones and that one name the old primary.
@@ -237,12 +251,14 @@ impl Run {
                 _ => 0,
             };
             let is_heard = !(is_cut && self.has_fault()) || order.is_some() == is_far;
+            let has_restarted = self.scenario.is_sentinel_reset && self.has_fault() && !is_far;
+            let is_alone = has_restarted || self.is(Mutant::OneSentinel);
             if is_heard && (is_far || config_epoch != 1 || self.now < self.failback) {
                 votes.add(SentinelReply {
                     id: index.to_string(),
                     names_server: (config_epoch == 1) == is_far,
                     config_epoch: config_epoch * u64::from(!self.is(Mutant::MixedEpochs)),
-                    sentinels: if self.is(Mutant::OneSentinel) { 1 } else { all },
+                    sentinels: if is_alone { 1 } else { all },
                     replicas: self.scenario.replicas,
                 });
             }
@@ -257,7 +273,7 @@ impl Run {
             self.scenario.sentinels.1,
         ) {
             (true, 0) => Authority::NoAnswer,
-            (true, _) => Authority::NoQuorum,
+            (true, _) => Authority::TooFewSentinels,
             (false, 0) if has_followed => Authority::Replaced,
             (false, 0) => Authority::Address,
             (false, _) => self.ask_sentinels(false),
@@ -286,16 +302,9 @@ impl Run {
         };
         if let Some(record) = &mut seen.record
             && (self.is(Mutant::ReplicasNotStored)
-                || self.is(Mutant::FewerAtOnce) && record.fewer_since.is_some())
+                || self.is(Mutant::FewerAtOnce) && record.left_at.is_some())
         {
-            record.replicas = self.links.len();
-        }
-        if self.is(Mutant::NoReplicaProves) && self.links.is_empty() {
-            seen.replicas.push(Replica {
-                address: "none".into(),
-                offset: u64::MAX,
-                lag: 0,
-            });
+            (record.replicas, record.left_at) = (self.links.len(), None);
         }
         self.offset += 1;
         seen
@@ -309,26 +318,27 @@ impl Run {
     }
 
     fn check(&mut self) {
-        let view = self.view.clone();
-        let interval = proof_interval(view.max_ttl(), view.view_lease());
-        let cluster = Some(Cluster {
-            view: &view,
-            known_since: at(0),
-            confirmed_at: self.prover.proven_at(),
-        });
-        let mut seen = self.read();
-        match self.prover.on_check(&seen, cluster, interval) {
+        let (times, mut seen) = (Times::from_view(&self.view), self.read());
+        match self.prover.on_check(&seen, times) {
             Step::Wait => {}
             Step::Store(update) => return self.store(&mut seen, update),
             Step::AskAuthority => {
                 let authority = self.authority();
-                if let Some(update) = self.prover.on_authority(&seen, cluster, authority) {
+                if let Some(update) = self.prover.on_authority(&seen, times, authority) {
                     self.store(&mut seen, update);
-                    self.prover.on_authority(&seen, cluster, authority);
+                    self.prover.on_authority(&seen, times, authority);
+                }
+                let polled = Resolution::Polled {
+                    max_ttl: self.view.max_ttl(),
+                    is_confirmed: false,
+                };
+                if seen.doubt(authority, times) == Some(Doubt::ReplicaReturned) {
+                    let update = seen.resolve(polled).unwrap();
+                    self.store(&mut seen, update);
                 }
             }
         }
-        self.check_at = self.prover.next_check(seen.asked_at, interval);
+        self.check_at = self.prover.next_check(seen.asked_at, times);
     }
 
     /// Returns until when the old primary would grant a lease now.
@@ -361,7 +371,7 @@ impl Run {
                 (0..self.scenario.replicas).for_each(|index| self.attach(index == 0));
             }
             let may_quarantine = self.scenario.sentinels.1 == 0
-                || matches!(self.ask_sentinels(true), Authority::Quorum { .. });
+                || matches!(self.ask_sentinels(true), Authority::Sentinels { .. });
             if (self.promotion..self.failback).contains(&now) && may_quarantine {
                 quarantined_at.get_or_insert(at(now));
             }
@@ -434,6 +444,8 @@ fn no_lease_of_an_old_primary_outlasts_the_quarantine_of_its_successor() {
     for scenario in [
         SENTINEL_PARTITION,
         SECOND_REPLICA,
+        RESET_SENTINEL,
+        ADDRESS_WITH_TWO_REPLICAS,
         EVEN_SENTINELS,
         FROZEN_PRIMARY,
         SENTINEL_FAILBACK,

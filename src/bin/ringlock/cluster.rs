@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ringlock::node::redis::inspect::{Facts, Inspector, Server};
 use ringlock::proto::membership::decision::{Document, Observation};
-use ringlock::proto::membership::proof::Doubt;
+use ringlock::proto::membership::proof::{Doubt, Times};
 use ringlock::proto::membership::seal::is_sealed;
 use ringlock::proto::membership::topology::Node as Member;
 use ringlock::proto::membership::view::View;
@@ -232,9 +232,9 @@ async fn read_state(mut inspector: Inspector<'_>) -> Result<Inspection<'_>, Node
         Document::View(view) if view.topology().failover() => inspector.timers(&status).await?,
         _ => Ages::new(),
     };
-    let doubt = match status.served() {
-        Some(_) => inspector.doubt(&facts).await?,
-        None => None,
+    let doubt = match (status.served(), &document) {
+        (Some(_), Document::View(view)) => inspector.doubt(&facts, Times::from_view(view)).await?,
+        _ => None,
     };
     Ok(Inspection {
         doubt,

@@ -81,6 +81,7 @@ use crate::cluster::background::timing::{
 };
 use crate::cluster::background::{address_check, failover, locked_out, observations};
 use crate::cluster::control::{driver, proposer, round};
+use crate::cluster::recovery::silences;
 use crate::cluster::recovery::surveyor::Surveyor;
 use crate::error::{Cause, Error, KeptOut};
 use crate::proto::membership::decision::{self, Blocker, Caller, Decision, Group, Update};
@@ -257,6 +258,7 @@ impl Reconciler {
             && clock::now() < due
             && !failover::is_active(&view_nodes.view)
             && view_nodes.returning.lock().is_empty()
+            && !view_nodes.handles().iter().any(silences::has_returned)
             // A6: only STATUS reads all of the state, which a cache would otherwise evict as unused.
             && view_nodes.handles().iter().all(|it| it.node.lossy().is_none());
         if is_healthy {

@@ -25,7 +25,7 @@ use crate::proto::membership::identity::{
     is_listed, rejects_alias,
 };
 use crate::proto::membership::member_check::ExpectedMember;
-use crate::proto::membership::proof::Doubt;
+use crate::proto::membership::proof::{Doubt, Resolution};
 use crate::proto::membership::view::View;
 use crate::proto::node::lossy::Lossy;
 use crate::proto::node::message::{
@@ -248,8 +248,8 @@ impl Node for AliasedNode {
         self.current().doubt()
     }
 
-    fn dismiss_silent_replicas(&self) -> BoxFuture<'_, Result<(), NodeError>> {
-        self.current().dismiss_silent_replicas()
+    fn resolve_silence(&self, resolution: Resolution) -> BoxFuture<'_, Result<bool, NodeError>> {
+        self.current().resolve_silence(resolution)
     }
 
     fn can_evict(&self) -> bool {

@@ -9,6 +9,7 @@ use crate::clock;
 use crate::cluster::control::fan_out::await_usual_handshakes;
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
+use crate::cluster::recovery::silences;
 use crate::cluster::registry::NodeRegistry;
 use crate::error::Error;
 use crate::proto::membership::decision::{
@@ -174,6 +175,7 @@ impl<'a> Surveyor<'a> {
                 .registry
                 .verify_aliases(view, self.snapshot(group))
                 .await?
+            || silences::end(view, self.snapshot(group)).await
         {
             self.survey.discard(group);
         } else {

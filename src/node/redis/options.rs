@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::config::credentials::CredentialsFile;
 use crate::config::{Config, NodeConfig, OnDataLoss, Password, TlsConfig};
-use crate::proto::membership::proof::proof_interval;
+use crate::proto::membership::proof::Times;
 
 /// How acquires and releases are encoded, from what every server supports to
 /// what costs the server least.
@@ -57,8 +57,8 @@ pub struct RedisOptions {
     pub(crate) entry_at_address: Option<NodeConfig>,
     /// The configured setting, which applies until a view is known.
     pub(crate) on_data_loss: OnDataLoss,
-    /// Likewise, the interval that follows from the configured times (Y3).
-    pub(crate) proof_interval: Duration,
+    /// Likewise, the times of the proofs (Y3).
+    pub(crate) proof_times: Times,
     /// See [`RouterConfig::manual_promotion`](crate::RouterConfig::manual_promotion).
     pub(crate) manual_promotion: bool,
 }
@@ -85,7 +85,7 @@ impl Default for RedisOptions {
             later_login: None,
             entry_at_address: None,
             on_data_loss: defaults.on_data_loss,
-            proof_interval: proof_interval(defaults.max_ttl, defaults.view_lease),
+            proof_times: Times::configured(defaults.max_ttl, defaults.view_lease),
             manual_promotion: defaults.manual_promotion,
         }
     }
@@ -106,7 +106,7 @@ impl RedisOptions {
             later_login: config.credentials_file(node),
             entry_at_address: config.entry_under_other_name(node).cloned(),
             on_data_loss: config.router.on_data_loss,
-            proof_interval: proof_interval(config.router.max_ttl, config.router.view_lease),
+            proof_times: Times::configured(config.router.max_ttl, config.router.view_lease),
             manual_promotion: config.router.manual_promotion,
         }
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use ringlock_ring::NodeIndex;
 
-use crate::confirmation::Confirmations;
 use crate::membership::configuration::view::View;
 use crate::membership::servers::identity::is_listed;
 use crate::node::message::{Incarnation, NodeStatus};
@@ -19,8 +18,6 @@ pub struct ExpectedMember {
     pub view: Arc<View>,
     /// The member's index in that view.
     pub node: NodeIndex,
-    /// When the members have confirmed that view.
-    pub confirmations: Arc<Confirmations>,
 }
 
 /// Keeps one node's connections from leading to another member (C10).
@@ -35,7 +32,7 @@ impl MemberCheck {
     /// Records the member under a new view. Returns true if the latest connection must be replaced
     /// before that view is used: its server was not that member, and may be another one by now.
     pub fn expect(&mut self, member: ExpectedMember) -> bool {
-        let ExpectedMember { view, node, .. } = self.expected.insert(member);
+        let ExpectedMember { view, node } = self.expected.insert(member);
         self.accepted
             .as_ref()
             .is_some_and(|status| !is_listed(view, *node, status))
@@ -58,7 +55,7 @@ impl MemberCheck {
         let by_view = self
             .expected
             .as_ref()
-            .and_then(|ExpectedMember { view, node, .. }| {
+            .and_then(|ExpectedMember { view, node }| {
                 let is_member = |node| is_listed(view, node, status);
                 let has_view = status.served() == Some(view.id()) || view.indices().any(is_member);
                 has_view.then(|| is_member(*node))
@@ -85,7 +82,6 @@ mod tests {
         ExpectedMember {
             view: Arc::new(view),
             node: NodeIndex::new(0),
-            confirmations: Arc::new(Confirmations::new(names.len())),
         }
     }
 

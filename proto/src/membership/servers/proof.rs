@@ -21,10 +21,41 @@ use crate::time::{Instant, stop_margin};
 /// Bounds the cost of the checks at very short settings.
 const MIN_PROOF_INTERVAL: Duration = Duration::from_millis(60);
 
-/// Returns the age at which the replicas' proof must be replaced by the authority's. The view then stays
-/// confirmed without probes (G3), and a lease loses at most a sixth of `max_ttl` (Y2).
-pub fn proof_interval(max_ttl: Duration, view_lease: Duration) -> Duration {
-    (view_lease / 3).min(max_ttl / 6).max(MIN_PROOF_INTERVAL)
+/// The longest `lag` that is not stored as a silence. A stall, or a snapshot before a shutdown, leaves no trace,
+/// and no primary drops a replica this soon: it pings only every 10 s.
+const MAX_SILENCE_DELAY: Duration = Duration::from_secs(8);
+
+/// The times of the checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Times {
+    /// The age at which the replicas' proof must be replaced by the authority's. The view then stays
+    /// confirmed without probes (G3), and a lease loses at most a sixth of `max_ttl` to it (Y2).
+    pub interval: Duration,
+    /// The cluster's `max_ttl`, once the router has a view.
+    pub max_ttl: Option<Duration>,
+}
+
+impl Times {
+    /// Returns the times of a router that has only its configuration.
+    pub fn configured(max_ttl: Duration, view_lease: Duration) -> Self {
+        Self {
+            interval: (view_lease / 3).min(max_ttl / 6).max(MIN_PROOF_INTERVAL),
+            max_ttl: None,
+        }
+    }
+
+    /// Returns the times under `view`.
+    pub fn from_view(view: &View) -> Self {
+        Self {
+            max_ttl: Some(view.longest_ttl()),
+            ..Self::configured(view.max_ttl(), view.view_lease())
+        }
+    }
+
+    /// Returns the `lag` from which a late replica is silent.
+    fn silence(self) -> Duration {
+        (3 * self.interval).min(MAX_SILENCE_DELAY)
+    }
 }
 
 /// Returns the latest end of a lease in `view`, for an operation with this confirmation (Y2).
@@ -39,15 +70,20 @@ pub fn lease_limit(view: &View, confirmed_at: Instant) -> Instant {
     confirmed_at + (view.max_ttl() - stop_margin(view.max_ttl()))
 }
 
-/// What a router knows about its cluster.
-#[derive(Clone, Copy, Debug)]
-pub struct Cluster<'a> {
-    /// The router's view.
-    pub view: &'a View,
-    /// When the router switched to that view.
-    pub known_since: Instant,
-    /// When half of the members last confirmed it.
-    pub confirmed_at: Instant,
+/// What may end a silence (Y8).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resolution {
+    /// A connection has checked its server.
+    Checked,
+    /// A router has polled the members.
+    Polled {
+        /// The cluster's `max_ttl`.
+        max_ttl: Duration,
+        /// Whether the other members confirm the view, so that no successor has granted a lock.
+        is_confirmed: bool,
+    },
+    /// An operator says that the replica was not promoted.
+    Dismissed,
 }
 
 /// The next step after a check.
@@ -67,6 +103,8 @@ pub struct Prover {
     proven_at: Instant,
     /// The primary's offset at each recent check, oldest first.
     offsets: VecDeque<(Instant, u64)>,
+    /// How many replicas the server had at the last check at which none was late.
+    usual_replicas: Option<usize>,
     /// When the authority was last asked, and the record at that time.
     asked: Option<(Instant, Option<Record>)>,
 }
@@ -77,15 +115,13 @@ impl Prover {
         self.proven_at
     }
 
-    /// Processes a check. `cluster` is `None` until the router has a view.
-    pub fn on_check(
-        &mut self,
-        seen: &Replication,
-        cluster: Option<Cluster<'_>>,
-        interval: Duration,
-    ) -> Step {
-        if let Some(update) = seen.end_silence(cluster) {
+    /// Processes a check.
+    pub fn on_check(&mut self, seen: &Replication, Times { interval, .. }: Times) -> Step {
+        if let Some(update) = seen.resolve(Resolution::Checked) {
             return Step::Store(update);
+        }
+        if seen.most_lagging().is_none() {
+            self.usual_replicas = Some(seen.replicas.len());
         }
         // Y3: `lag` is no proof. It counts from when the primary read an acknowledgment, which may have
         // waited in its socket during a freeze.
@@ -94,13 +130,20 @@ impl Prover {
         if let Some(&(at, _)) = latest.filter(|_| seen.has_expected_replicas()) {
             self.proven_at = self.proven_at.max(at);
         }
-        let max_age = interval.saturating_mul(3);
-        (self.offsets).retain(|it| it.1 < seen.offset && seen.asked_at < it.0 + max_age);
+        (self.offsets).retain(|it| it.1 < seen.offset && seen.asked_at < it.0 + 3 * interval);
         self.offsets.push_back((seen.asked_at, seen.offset));
         let age = seen.asked_at.saturating_since(self.proven_at);
-        // A node can go without a proof for days, so the questions become rarer.
+        // A node can go without a proof for days, so the questions become rarer. A late replica must be
+        // found silent before the primary drops it.
+        let is_pending = seen.most_lagging().is_some()
+            && seen.record.as_ref().is_none_or(|it| it.silence.is_none());
+        let pause = if is_pending {
+            interval / 4
+        } else {
+            (age / 5).min(interval)
+        };
         let is_early = |(at, record): &(Instant, Option<Record>)| {
-            *record == seen.record && seen.asked_at < *at + (age / 5).min(interval)
+            *record == seen.record && seen.asked_at < *at + pause
         };
         if age < interval || self.asked.as_ref().is_some_and(is_early) {
             return Step::Wait;
@@ -116,18 +159,18 @@ impl Prover {
     pub fn on_authority(
         &mut self,
         seen: &Replication,
-        cluster: Option<Cluster<'_>>,
+        times: Times,
         authority: Authority,
     ) -> Option<Update> {
-        let update = seen.revise(authority, cluster);
-        if update.is_none() && seen.doubt(authority).is_none() {
-            self.proven_at = self.proven_at.max(seen.asked_at);
+        let update = seen.revise(authority, times, self.usual_replicas.unwrap_or(usize::MAX));
+        if update.is_none() && seen.doubt(authority, times).is_none() {
+            self.proven_at = self.proven_at.max(seen.proved_by(authority));
         }
         update
     }
 
     /// Returns when the check after the one that began at `last` is due.
-    pub fn next_check(&self, last: Instant, interval: Duration) -> Instant {
+    pub fn next_check(&self, last: Instant, Times { interval, .. }: Times) -> Instant {
         // While the confirmation runs out, a stalled replica's return must be seen at once.
         let is_urgent = (interval..3 * interval).contains(&last.saturating_since(self.proven_at));
         last + interval / if is_urgent { 12 } else { 3 }

@@ -73,6 +73,8 @@ pub(crate) enum ConnectTarget {
 pub(crate) struct Service {
     pub(super) name: String,
     pub(super) sentinels: Locators<Address>,
+    /// The other sentinels that one of these has last listed.
+    pub(super) learned: Mutex<Vec<Endpoint>>,
     pub(crate) is_tls: bool,
 }
 
@@ -174,6 +176,7 @@ impl Address {
                 ConnectTarget::Service(Service {
                     name,
                     sentinels: Locators::new(sentinels),
+                    learned: Mutex::default(),
                     is_tls,
                 })
             }

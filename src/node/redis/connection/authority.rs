@@ -4,7 +4,7 @@ use crate::config::node_url::Endpoint;
 use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::exchange::Exchange;
-use crate::proto::membership::proof::Authority;
+use crate::proto::membership::proof::{Authority, Replication};
 
 /// The server in question.
 #[derive(Clone, Copy, Debug)]
@@ -12,7 +12,7 @@ pub(crate) struct Primary<'a> {
     /// Where the connection to it leads; `None` for a Unix socket.
     pub(crate) endpoint: Option<&'a Endpoint>,
     pub(crate) run_id: &'a str,
-    pub(crate) is_serving: bool,
+    pub(crate) seen: &'a Replication,
 }
 
 impl Address {

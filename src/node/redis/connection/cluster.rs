@@ -75,22 +75,18 @@ impl Slot {
                 .map_err(drop)?;
             let found = exchange.locate_each(names).await.map_err(drop)?;
             // Only a primary serves keys itself. The one that serves this slot is no witness.
-            match &found[..] {
-                [Ok(Some(owner)), others @ ..] if others.contains(&Ok(None)) => {
-                    Ok(owner == primary)
-                }
-                _ => Err(()),
+            let (Some(Ok(Some(owner))), true) = (found.first(), found.contains(&Ok(None))) else {
+                return Err(());
+            };
+            if owner != primary {
+                return Ok(Authority::Replaced);
             }
+            // Its own replica may have taken over too, beyond the same partition.
+            let identity = exchange.identify().await.map_err(drop)?;
+            let is_cut_off = identity.replicas().any(|it| it.is_late());
+            (!is_cut_off).then_some(Authority::Peer).ok_or(())
         });
-        let is_named = attempt.limit(staggered(asked.collect())).await?.ok()?;
-        Some(if is_named {
-            Authority::Quorum {
-                config_epoch: None,
-                replicas: None,
-            }
-        } else {
-            Authority::Replaced
-        })
+        attempt.limit(staggered(asked.collect())).await?.ok()
     }
 
     /// Returns a key of this slot, and then keys of many others.

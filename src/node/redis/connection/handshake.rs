@@ -124,7 +124,8 @@ pub(crate) async fn connect(
     }
     let needs_proof = options.needs_proof(address, &identity);
     Ok(Connection {
-        replication: needs_proof.then(|| ReplicationCheck::new(&identity, dialect.clone()).into()),
+        replication: needs_proof
+            .then(|| ReplicationCheck::new(address, &identity, dialect.clone()).into()),
         is_unverified: exchange.is_unverified,
         stream: exchange.stream,
         server: exchange.server,

@@ -6,6 +6,7 @@ use crate::clock;
 use crate::node::redis::codec::capabilities::Dialect;
 use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::codec::stamp;
+use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::resp::encoder::command;
@@ -14,6 +15,7 @@ use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::membership::data_loss::OnDataLoss;
 use crate::proto::membership::proof::{Record, Replica, Replication, Update};
 use crate::proto::node::message::NodeError;
+use crate::telemetry::events;
 
 /// Carries commands to a node's server.
 pub(crate) trait Link {
@@ -48,6 +50,7 @@ struct StoredRecord {
 #[derive(Debug)]
 pub(crate) struct ReplicationCheck {
     pub(crate) run_id: String,
+    address: String,
     dialect: Dialect,
     /// The record's text at the last check.
     stored: Vec<u8>,
@@ -56,9 +59,10 @@ pub(crate) struct ReplicationCheck {
 }
 
 impl ReplicationCheck {
-    pub(crate) fn new(identity: &Identity, dialect: Dialect) -> Self {
+    pub(crate) fn new(address: &Address, identity: &Identity, dialect: Dialect) -> Self {
         Self {
             run_id: identity.fact("run_id").unwrap_or_default().into(),
+            address: address.to_string(),
             dialect,
             stored: Vec::new(),
             has_state: false,
@@ -102,12 +106,16 @@ impl ReplicationCheck {
             return Err(malformed_reply("EVALSHA"));
         };
         (self.stored, self.has_state) = (stored.into(), has_state == 1);
-        Ok(Replication {
+        let seen = Replication {
             asked_at,
             server_time: time.unsigned_abs(),
             is_serving: is_serving == 1,
             ..identity.replication(&self.run_id, stored)
-        })
+        };
+        if update.is_some_and(|it| it.is_data_loss && seen.record.as_ref() == Some(&it.record)) {
+            events::primary_returned(&self.address);
+        }
+        Ok(seen)
     }
 
     /// INFO goes first, so that the script's write lies beyond the offset that it reports.
@@ -152,7 +160,6 @@ impl Identity {
 
     /// Returns what INFO says about the replicas of the server `run_id`, whose field `proof` is `stored`.
     pub(crate) fn replication(&self, run_id: &str, stored: &[u8]) -> Replication {
-        let lines = (0..).map_while(|index| self.fact(&format!("slave{index}")));
         let stored = serde_json::from_slice::<StoredRecord>(stored).ok();
         Replication {
             asked_at: clock::now(),
@@ -160,9 +167,14 @@ impl Identity {
             is_serving: true,
             offset: self.number("master_repl_offset"),
             syncs: self.syncs(),
-            replicas: lines.filter_map(parse_replica).collect(),
+            replicas: self.replicas().collect(),
             record: stored.filter(|it| it.run_id == run_id).map(|it| it.record),
         }
+    }
+
+    pub(super) fn replicas(&self) -> impl Iterator<Item = Replica> {
+        let lines = (0..).map_while(|index| self.fact(&format!("slave{index}")));
+        lines.filter_map(parse_replica)
     }
 
     fn syncs(&self) -> u64 {
@@ -194,7 +206,7 @@ mod tests {
               slave1:ip=127.0.0.1,port=6380,state=online,offset=70,lag=1,type=replica\r\n\
               master_repl_offset:75\r\nsync_full:2\r\nsync_partial_ok:1\r\n",
         );
-        let stored = br#"{"run_id":"a","record":{"config_epoch":4,"replicas":1,"syncs":3,"fewer_since":null,"silence":null,"dismissed_below":0}}"#;
+        let stored = br#"{"run_id":"a","record":{"config_epoch":4,"sentinels":3,"replicas":1,"syncs":3,"left_at":null,"silence":null,"dismissed_below":0}}"#;
         let seen = identity.replication("a", stored);
         let replica = Replica {
             address: "127.0.0.1:6380".into(),

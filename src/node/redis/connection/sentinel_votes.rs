@@ -14,55 +14,64 @@ use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value, read_text, split_replies};
 use crate::proto::membership::proof::{Authority, SentinelReply, SentinelVotes};
 
+/// The longest time since a healthy sentinel has answered a peer, which pings it once a second.
+const MAX_PING_AGE_MILLIS: u32 = 2_500;
+
 /// The answer of one sentinel.
-enum Answer {
-    /// Its vote, and the other sentinels if the user may list them.
-    Vote(SentinelReply, Option<Vec<Endpoint>>),
-    /// The user may not ask for its configuration.
-    Refused,
+#[derive(Default)]
+struct Answer {
+    /// `None` if the user may not ask for the sentinel's configuration.
+    vote: Option<SentinelReply>,
+    /// The other sentinels, as far as the user may list them.
+    peers: Vec<Endpoint>,
+    /// Whether it is cut off from half of the sentinels, as far as the user may ask.
+    is_cut_off: bool,
 }
 
 impl Service {
-    /// Asks the sentinels of the URL, and then those that they know. Returns `None` if the user's
-    /// permissions do not allow asking a majority.
+    /// Asks the sentinels of the URL, and then those that they know. Returns `None` if this process cannot
+    /// ask a majority although nothing has failed: its user may not, or it has no route to the others.
     pub(super) async fn authority(
         &self,
         primary: Primary<'_>,
         attempt: &Attempt,
     ) -> Option<Authority> {
-        let listed = &self.sentinels.all;
+        let (listed, seen) = (&self.sentinels.all, primary.seen);
         let ask = |at| attempt.limit(self.vote(&listed[0], at, primary, attempt));
-        let mut known: Vec<_> = (listed.iter().filter_map(|it| it.target.endpoint())).collect();
-        let mut answers: FuturesUnordered<_> = known.iter().cloned().map(ask).collect();
-        let (mut votes, mut asked) = (SentinelVotes::default(), known.len());
-        let (mut is_refused, mut may_list) = (false, false);
-        loop {
+        let mut asked: Vec<_> = (listed.iter().filter_map(|it| it.target.endpoint())).collect();
+        let mut answers: FuturesUnordered<_> = asked.iter().cloned().map(ask).collect();
+        let recorded = seen.record.as_ref().map_or(0, |it| it.sentinels);
+        let (mut votes, mut is_refused) = (SentinelVotes::new(recorded), false);
+        let mut is_in_contact = false;
+        // A sentinel that names another server may be outdated, so only enough votes end the count early.
+        while !matches!(
+            votes.authority(seen.is_serving),
+            Authority::Sentinels { .. }
+        ) {
+            let mut others = self.learned.lock().clone();
+            others.retain(|it| !asked.contains(it) && asked.len() <= 2 * MAX_LOCATORS);
             // The others are usually the same sentinels, under the addresses that they announce.
-            let ask_others_at = (asked < known.len()).then(|| clock::now() + STAGGER_DELAY);
+            let ask_others_at = (!others.is_empty()).then(|| clock::now() + STAGGER_DELAY);
             match clock::within(ask_others_at, answers.next()).await {
-                Some(Some(Some(Some(Answer::Vote(reply, peers))))) => {
-                    votes.add(reply);
-                    may_list |= peers.is_some();
-                    for peer in peers.into_iter().flatten() {
-                        if !known.contains(&peer) && known.len() < 2 * MAX_LOCATORS {
-                            known.push(peer);
-                        }
-                    }
-                    if votes.authority(primary.is_serving) != Authority::NoQuorum {
-                        break;
+                Some(Some(Some(Some(answer)))) => {
+                    is_refused |= answer.vote.is_none();
+                    is_in_contact |= !answer.is_cut_off;
+                    answer.vote.into_iter().for_each(|it| votes.add(it));
+                    if !answer.peers.is_empty() {
+                        *self.learned.lock() = answer.peers;
                     }
                 }
-                Some(Some(answer)) => is_refused |= matches!(answer, Some(Some(Answer::Refused))),
-                _ if asked == known.len() => break,
+                Some(Some(_)) => {}
+                _ if others.is_empty() => break,
                 _ => {
-                    answers.extend(known[asked..].iter().cloned().map(ask));
-                    asked = known.len();
+                    answers.extend(others.iter().cloned().map(ask));
+                    asked.extend(others);
                 }
             }
         }
-        let authority = votes.authority(primary.is_serving);
-        let lacks_permission = is_refused || !may_list && 2 * listed.len() <= votes.total();
-        (authority != Authority::NoQuorum || !lacks_permission).then_some(authority)
+        let authority = votes.authority(seen.is_serving);
+        let cannot_ask = is_refused || is_in_contact && 2 * listed.len() <= votes.total();
+        (authority != Authority::TooFewSentinels || !cannot_ask).then_some(authority)
     }
 
     /// Asks the sentinel `at` this endpoint, with the credentials of `sentinel`.
@@ -85,7 +94,7 @@ impl Service {
         let named = words(named).pop()?;
         let named = endpoint(named.first()?, named.get(1)?)?;
         if ErrorReply::first(service).is_some() {
-            return Some(Answer::Refused);
+            return Some(Answer::default());
         }
         let service = Fields(words(service).pop()?);
         let peers = ErrorReply::first(peers).is_none().then(|| words(peers));
@@ -107,8 +116,20 @@ impl Service {
             sentinels: service.number("num-other-sentinels")? as usize + 1,
             replicas: service.number("num-slaves")? as usize,
         };
-        let peers = peers.map(|it| it.iter().filter_map(Fields::endpoint).collect());
-        Some(Answer::Vote(reply, peers))
+        let is_silent = |it: &&Fields<'_>| {
+            it.number("last-ok-ping-reply")
+                .is_none_or(|age| age > MAX_PING_AGE_MILLIS)
+        };
+        let peers = peers.unwrap_or_default();
+        Some(Answer {
+            is_cut_off: 2 * peers.iter().filter(is_silent).count() >= reply.sentinels,
+            peers: peers
+                .iter()
+                .filter_map(Fields::endpoint)
+                .take(MAX_LOCATORS)
+                .collect(),
+            vote: Some(reply),
+        })
     }
 }
 

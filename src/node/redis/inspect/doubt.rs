@@ -6,13 +6,13 @@ use crate::node::redis::connection::authority::Primary;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::Replies;
 use crate::proto::membership::data_loss::OnDataLoss;
-use crate::proto::membership::proof::{Authority, Doubt};
+use crate::proto::membership::proof::{Authority, Doubt, Times};
 use crate::proto::node::message::NodeError;
 
 impl Inspector<'_> {
     /// Returns why a router that connects now gets no proof of this serving node. Writes nothing.
     #[doc(hidden)]
-    pub async fn doubt(&mut self, facts: &Facts) -> Result<Option<Doubt>, NodeError> {
+    pub async fn doubt(&mut self, facts: &Facts, times: Times) -> Result<Option<Doubt>, NodeError> {
         let (server, identity) = (self.server, &facts.identity);
         let needs_proof = server.options.needs_proof(&server.address, identity);
         if !needs_proof || facts.on_data_loss == OnDataLoss::Continue {
@@ -28,10 +28,10 @@ impl Inspector<'_> {
         let primary = Primary {
             endpoint: self.exchange.as_ref().and_then(|it| it.server.as_ref()),
             run_id,
-            is_serving: true,
+            seen: &seen,
         };
         let attempt = Attempt::for_authority(server.options.connect_timeout);
         let authority = server.address.ask_peers(primary, &attempt).await;
-        Ok(seen.doubt(authority.unwrap_or(Authority::Address)))
+        Ok(seen.doubt(authority.unwrap_or(Authority::Address), times))
     }
 }

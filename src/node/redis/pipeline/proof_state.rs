@@ -6,8 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use crate::clock;
-use crate::proto::membership::member_check::ExpectedMember;
-use crate::proto::membership::proof::Doubt;
+use crate::proto::membership::proof::{Doubt, Times};
 use crate::proto::time::Instant;
 
 /// What the node's task and the router tell each other about proofs.
@@ -18,10 +17,10 @@ pub(crate) struct ProofState {
     left_at: AtomicU64,
     /// Why the server has no recent proof.
     pub(crate) doubt: Mutex<Option<Doubt>>,
-    /// The router's view, and since when it has that.
-    pub(super) member: Mutex<Option<(ExpectedMember, Instant)>>,
-    /// Wakes the checks, because their times and rules depend on the view.
-    pub(super) view_changed: Notify,
+    /// The times under the router's view.
+    pub(super) times: Mutex<Option<Times>>,
+    /// Asks for a check now, because the view or the server's record has changed.
+    pub(crate) changed: Notify,
     /// Receives the replies to the check in flight.
     pub(super) check: Mutex<Option<oneshot::Sender<Vec<u8>>>>,
 }
@@ -46,9 +45,9 @@ impl ProofState {
         *self.doubt.lock() = None;
     }
 
-    /// Records the router's new view.
-    pub(crate) fn set_member(&self, member: &ExpectedMember) {
-        *self.member.lock() = Some((member.clone(), clock::now()));
-        self.view_changed.notify_one();
+    /// Records the times of the router's new view.
+    pub(crate) fn set_times(&self, times: Times) {
+        *self.times.lock() = Some(times);
+        self.changed.notify_one();
     }
 }

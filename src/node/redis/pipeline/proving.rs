@@ -18,10 +18,7 @@ use crate::node::redis::connection::authority::Primary;
 use crate::node::redis::connection::replication::{Link, ReplicationCheck};
 use crate::node::redis::options::RedisOptions;
 use crate::node::redis::pipeline::state::Pipeline;
-use crate::proto::membership::member_check::ExpectedMember;
-use crate::proto::membership::proof::{
-    Authority, Cluster, Doubt, Prover, Replication, Step, Update, proof_interval,
-};
+use crate::proto::membership::proof::{Authority, Doubt, Prover, Replication, Step, Times, Update};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::time::Instant;
 use crate::telemetry::events;
@@ -86,7 +83,7 @@ impl Proving {
         let give_up_at = seen.asked_at + FIRST_PROOF_TIMEOUT;
         self.process(node, link, &mut seen, is_first).await?;
         // Y6: its quarantine would begin while its predecessor can still be proved.
-        let is_early = !seen.is_serving && self.doubt == Some(Doubt::NoQuorum);
+        let is_early = !seen.is_serving && self.doubt == Some(Doubt::TooFewSentinels);
         if is_early || self.is_replaced(node) {
             node.address.ask_another_first();
             let message = format!(
@@ -100,7 +97,7 @@ impl Proving {
             may_wait = clock::now() < give_up_at;
             clock::sleep_until(seen.asked_at + FIRST_PROOF_INTERVAL).await;
             seen = self.check.run(link, None).await?;
-            self.prover.on_check(&seen, None, Duration::MAX);
+            self.prover.on_check(&seen, node.times());
         }
         Ok(())
     }
@@ -109,11 +106,11 @@ impl Proving {
     pub(super) async fn run(&mut self, node: ProvedNode<'_>) -> Infallible {
         let (mut link, state) = (node.pipeline, &node.pipeline.proof);
         loop {
-            let due = self.prover.next_check(self.checked_at, node.interval());
-            clock::within(Some(due), state.view_changed.notified()).await;
+            let due = self.prover.next_check(self.checked_at, node.times());
+            clock::within(Some(due), state.changed.notified()).await;
             // A1: with `continue`, the successor does not wait, so a proof would protect nothing.
             while node.pipeline.evictions.are_ignored() {
-                state.view_changed.notified().await;
+                state.changed.notified().await;
             }
             self.checked_at = clock::now();
             let checked = match self.check.run(&mut link, None).await {
@@ -134,7 +131,7 @@ impl Proving {
     pub(super) fn publish(&self, node: ProvedNode<'_>) {
         let state = &node.pipeline.proof;
         state.publish(self.prover.proven_at());
-        let is_overdue = self.checked_at >= self.prover.proven_at() + node.interval();
+        let is_overdue = self.checked_at >= self.prover.proven_at() + node.times().interval;
         let doubt = self.doubt.clone().filter(|_| is_overdue);
         let reported = std::mem::replace(&mut *state.doubt.lock(), doubt.clone());
         if let (None, Some(doubt)) = (reported, doubt) {
@@ -156,23 +153,22 @@ impl Proving {
         leads_here: bool,
     ) -> Result<(), NodeError> {
         self.checked_at = seen.asked_at;
-        let interval = node.interval();
-        let mut step = node.with_cluster(|it| self.prover.on_check(seen, it, interval));
+        let times = node.times();
+        let mut step = self.prover.on_check(seen, times);
         if let Step::Store(update) = &step {
-            self.store(node, link, seen, update).await?;
-            step = node.with_cluster(|it| self.prover.on_check(seen, it, interval));
+            self.store(link, seen, update).await?;
+            step = self.prover.on_check(seen, times);
         }
         if step != Step::AskAuthority {
             return Ok(());
         }
         // Boxed, because every node's task would otherwise keep room for these connections.
         let authority = Box::pin(self.ask_authority(node, seen, leads_here)).await;
-        if let Some(update) = node.with_cluster(|it| self.prover.on_authority(seen, it, authority))
-        {
-            self.store(node, link, seen, &update).await?;
-            node.with_cluster(|it| self.prover.on_authority(seen, it, authority));
+        if let Some(update) = self.prover.on_authority(seen, times, authority) {
+            self.store(link, seen, &update).await?;
+            self.prover.on_authority(seen, times, authority);
         }
-        self.doubt = seen.doubt(authority);
+        self.doubt = seen.doubt(authority, times);
         Ok(())
     }
 
@@ -186,7 +182,7 @@ impl Proving {
         let primary = Primary {
             endpoint: self.server.as_ref(),
             run_id,
-            is_serving: seen.is_serving,
+            seen,
         };
         let attempt = Attempt::for_authority(node.options.connect_timeout);
         match address.ask_peers(primary, &attempt).await {
@@ -202,7 +198,6 @@ impl Proving {
     /// Stores `update`, and gives `seen` the record that the server then has.
     async fn store(
         &mut self,
-        node: ProvedNode<'_>,
         link: &mut impl Link,
         seen: &mut Replication,
         update: &Update,
@@ -213,35 +208,12 @@ impl Proving {
             Err(error) if error.kind().is_refusal() => return Ok(()),
             Err(error) => return Err(error),
         }
-        if update.is_data_loss && seen.record.as_ref() == Some(&update.record) {
-            events::primary_returned(node.name);
-        }
         Ok(())
     }
 }
 
 impl ProvedNode<'_> {
-    /// Returns the proof interval of the router's view, or of its configuration until it has one.
-    fn interval(self) -> Duration {
-        self.with_cluster(|cluster| match cluster {
-            Some(Cluster { view, .. }) => proof_interval(view.max_ttl(), view.view_lease()),
-            None => self.options.proof_interval,
-        })
-    }
-
-    fn with_cluster<T>(self, act: impl FnOnce(Option<Cluster<'_>>) -> T) -> T {
-        let member = self.pipeline.proof.member.lock();
-        act(member.as_ref().map(|(member, known_since)| {
-            let ExpectedMember {
-                view,
-                confirmations,
-                ..
-            } = member;
-            Cluster {
-                view,
-                known_since: *known_since,
-                confirmed_at: confirmations.confirmed_at(view, Instant::MAX),
-            }
-        }))
+    fn times(self) -> Times {
+        (self.pipeline.proof.times.lock()).unwrap_or(self.options.proof_times)
     }
 }

@@ -7,15 +7,19 @@ use crate::escape::shell_quote;
 /// What the sentinels, the other primaries of a Redis Cluster, or else the node's address say about a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Authority {
-    /// Enough sentinels name it, or another primary of its Redis Cluster does.
-    Quorum {
-        /// The sentinels' `config-epoch`.
-        config_epoch: Option<u64>,
-        /// How many replicas the sentinels know.
-        replicas: Option<usize>,
+    /// Enough sentinels name it.
+    Sentinels {
+        /// Their `config-epoch`.
+        config_epoch: u64,
+        /// How many sentinels they know.
+        sentinels: usize,
+        /// How many replicas they know.
+        replicas: usize,
     },
     /// Too few sentinels name it.
-    NoQuorum,
+    TooFewSentinels,
+    /// Another primary of its Redis Cluster names it, and has no late replica itself.
+    Peer,
     /// A new connection to the address leads there, and there is nobody else to ask.
     Address,
     /// A new connection fails, and there is nobody else to ask.
@@ -29,8 +33,10 @@ pub enum Authority {
 pub enum Doubt {
     /// The replica at this address is silent.
     SilentReplica(String),
-    /// See [`Authority::NoQuorum`].
-    NoQuorum,
+    /// A replica has reattached after a silence, and no router has polled the members since.
+    ReplicaReturned,
+    /// See [`Authority::TooFewSentinels`].
+    TooFewSentinels,
     /// See [`Authority::NoAnswer`].
     NoAnswer,
     /// See [`Authority::Replaced`].
@@ -45,8 +51,9 @@ impl Doubt {
                 "its replica {replica} is silent, and may have been promoted: bring a replica back; or, if it will not return and no other server has become the primary, run `ringlock readmit {} --wait`",
                 shell_quote(node)
             ),
-            Self::NoQuorum => "its replica may have been promoted, because too few sentinels name the server as the primary: make a majority of all sentinels reachable".into(),
-            Self::NoAnswer => "a replica has left and may have been promoted, and new connections fail: repair the name lookup or the network".into(),
+            Self::ReplicaReturned => "a replica is back after a silence, and may have been the primary meanwhile: any process that uses the cluster takes the next step".into(),
+            Self::TooFewSentinels => "its replica may have been promoted, because too few sentinels name the server as the primary: make a majority of them reachable, or have them forget those that are gone (SENTINEL RESET)".into(),
+            Self::NoAnswer => "a replica has left and may have been promoted, and new connections fail: `ringlock doctor` shows why".into(),
             Self::Replaced => "another server has become the primary: wait until that one is admitted".into(),
         }
     }
@@ -68,19 +75,29 @@ pub struct SentinelReply {
 }
 
 /// The replies of a service's sentinels.
-#[derive(Clone, Debug, Default)]
-pub struct SentinelVotes(BTreeMap<String, SentinelReply>);
+#[derive(Clone, Debug)]
+pub struct SentinelVotes {
+    replies: BTreeMap<String, SentinelReply>,
+    recorded: usize,
+}
 
 impl SentinelVotes {
+    /// Begins a count. The `recorded` number of sentinels is a minimum, because one that has restarted
+    /// without its state knows no others.
+    pub fn new(recorded: usize) -> Self {
+        let replies = BTreeMap::new();
+        Self { replies, recorded }
+    }
+
     /// Records a reply.
     pub fn add(&mut self, reply: SentinelReply) {
-        self.0.insert(reply.id.clone(), reply);
+        self.replies.insert(reply.id.clone(), reply);
     }
 
     /// Returns how many sentinels the service has, as far as the replies show.
     pub fn total(&self) -> usize {
-        let known = self.0.values().map(|it| it.sentinels);
-        known.fold(self.0.len(), usize::max)
+        let known = self.replies.values().map(|it| it.sentinels);
+        known.fold(self.replies.len(), usize::max)
     }
 
     /// Returns what the replies say about the server.
@@ -88,17 +105,19 @@ impl SentinelVotes {
     /// Half of the sentinels prove a server that `is_serving`. Any other needs a majority, so that its
     /// quarantine begins after the last proof of its predecessor.
     pub fn authority(&self, is_serving: bool) -> Authority {
-        let replies = || self.0.values();
-        let is_enough = |votes: usize| 2 * votes + usize::from(is_serving) > self.total();
+        let replies = || self.replies.values();
+        let is_enough =
+            |votes: usize| 2 * votes + usize::from(is_serving) > self.total().max(self.recorded);
         // A sentinel with an older configuration may have missed two promotions.
         let votes = |epoch| replies().filter(move |it| it.names_server && it.config_epoch == epoch);
         match replies().max_by_key(|it| (it.config_epoch, it.names_server)) {
             Some(latest) if !latest.names_server => Authority::Replaced,
-            Some(latest) if is_enough(votes(latest.config_epoch).count()) => Authority::Quorum {
-                config_epoch: Some(latest.config_epoch),
-                replicas: replies().map(|it| it.replicas).max(),
+            Some(latest) if is_enough(votes(latest.config_epoch).count()) => Authority::Sentinels {
+                config_epoch: latest.config_epoch,
+                sentinels: self.total(),
+                replicas: replies().map(|it| it.replicas).fold(0, usize::max),
             },
-            _ => Authority::NoQuorum,
+            _ => Authority::TooFewSentinels,
         }
     }
 }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Authority, Cluster, Doubt};
+use super::{Authority, Doubt, Resolution, Times};
 use crate::time::Instant;
 
-/// The highest `lag` of a replica that is not silent. Replicas acknowledge once a second, and INFO
+/// The highest `lag` of a replica that is not late. Replicas acknowledge once a second, and INFO
 /// counts whole seconds.
 const MAX_LAG: u64 = 2;
 
@@ -20,6 +20,13 @@ pub struct Replica {
     pub offset: u64,
     /// The seconds since the primary last heard from it.
     pub lag: u64,
+}
+
+impl Replica {
+    /// Returns true if the replica has missed an acknowledgment.
+    pub fn is_late(&self) -> bool {
+        self.lag > MAX_LAG
+    }
 }
 
 /// One check of a primary.
@@ -45,17 +52,19 @@ pub struct Replication {
 /// mislead a new process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// The `config-epoch` with which sentinels last named the server.
+    /// The highest `config-epoch` with which sentinels have named the server.
     pub config_epoch: Option<u64>,
+    /// How many sentinels there were at their last answer.
+    pub sentinels: usize,
     /// How many replicas must acknowledge.
     pub replicas: usize,
     /// [`Replication::syncs`] when the authority last named the server.
     pub syncs: u64,
-    /// The server's time since which it has had fewer replicas.
-    pub fewer_since: Option<u64>,
+    /// The server's time at which a replica was found to have left, until the address has had time to follow.
+    pub left_at: Option<u64>,
     /// Set from when a replica falls silent until it is back.
     pub silence: Option<Silence>,
-    /// A silent replica that has not acknowledged this offset was replaced, or given up by an operator.
+    /// A late replica that has not acknowledged this offset was replaced, or given up by an operator.
     pub dismissed_below: u64,
 }
 
@@ -85,141 +94,150 @@ impl Replication {
     /// Returns true if the server has every replica that could be promoted, and none has reattached since
     /// the authority's last answer. One that has may have been the primary meanwhile (Y5).
     pub(super) fn has_expected_replicas(&self) -> bool {
-        let is_expected = |it: &Record| {
-            (it.replicas, it.syncs) == (self.replicas.len(), self.syncs) && it.silence.is_none()
-        };
-        // A replica can come and be promoted between two checks, so an empty list proves nothing.
-        !self.replicas.is_empty() && self.record.as_ref().is_some_and(is_expected)
+        self.record.as_ref().is_some_and(|it| {
+            (it.replicas, it.syncs) == (self.replicas.len(), self.syncs)
+                && (it.left_at, &it.silence) == (None, &None)
+        })
     }
 
     /// Returns true if the replicas will prove the server within a second.
     pub fn is_healthy(&self) -> bool {
-        self.has_expected_replicas() && self.replicas.iter().all(|it| it.lag <= MAX_LAG)
+        self.has_expected_replicas() && !self.replicas.iter().any(Replica::is_late)
     }
 
     /// Returns why the answer of the `authority` is no proof, if it is none.
-    pub fn doubt(&self, authority: Authority) -> Option<Doubt> {
-        let silence = || Some(Doubt::SilentReplica(self.silence()?.replica));
-        match authority {
-            Authority::Quorum { .. } => None,
-            Authority::NoQuorum => Some(Doubt::NoQuorum),
-            Authority::Address => silence(),
-            Authority::NoAnswer => silence().or(Some(Doubt::NoAnswer)),
-            Authority::Replaced => Some(Doubt::Replaced),
+    pub fn doubt(&self, authority: Authority, times: Times) -> Option<Doubt> {
+        let silence = match authority {
+            Authority::Sentinels { .. } => return None,
+            Authority::TooFewSentinels => return Some(Doubt::TooFewSentinels),
+            Authority::Replaced => return Some(Doubt::Replaced),
+            Authority::Peer => self.stored().silence,
+            Authority::Address | Authority::NoAnswer => self.silence(times, usize::MAX),
+        };
+        match silence {
+            Some(silence) if self.has_ended(&silence) => Some(Doubt::ReplicaReturned),
+            Some(silence) => Some(Doubt::SilentReplica(silence.replica)),
+            None => (authority == Authority::NoAnswer).then_some(Doubt::NoAnswer),
         }
     }
 
-    /// Returns the update by which an operator gives up the silent replicas, if there are any.
-    pub fn dismiss(&self) -> Option<Update> {
-        self.silence()?;
-        let record = Record {
-            silence: None,
-            dismissed_below: self.offset.saturating_add(1),
-            ..self.record_or_new()
-        };
-        self.update(record, false)
+    /// Returns the time that a positive answer of the `authority` proves. An address knows nothing of a
+    /// partition, so it proves only the time at which a late replica was last heard.
+    pub(super) fn proved_by(&self, authority: Authority) -> Instant {
+        let late = self
+            .most_lagging()
+            .filter(|_| authority == Authority::Address);
+        self.asked_at - Duration::from_secs(late.map_or(0, |it| it.lag.saturating_add(1)))
     }
 
-    /// Returns the update that the answer of the `authority` calls for.
+    /// Returns the update that the answer of the `authority` calls for. The server had `usual` replicas before
+    /// one was late: any further ones are its replacement.
     pub(super) fn revise(
         &self,
         authority: Authority,
-        cluster: Option<Cluster<'_>>,
+        times: Times,
+        usual: usize,
     ) -> Option<Update> {
-        let (mut record, mut is_data_loss) = (self.record_or_new(), false);
-        match (authority, self.silence()) {
-            (
-                Authority::Quorum {
-                    config_epoch,
-                    replicas,
-                },
-                _,
-            ) => {
+        let (mut record, mut is_data_loss) = (self.stored(), false);
+        // The list of a primary lacks the replicas that are cut off, so it never lowers the number.
+        let at_least = |known: usize| known.max(self.replicas.len()).max(1);
+        match authority {
+            Authority::Sentinels {
+                config_epoch,
+                sentinels,
+                replicas,
+            } => {
                 // Y7: the sentinels have named another server since, and then this one again.
-                is_data_loss = record
-                    .config_epoch
-                    .is_some_and(|it| config_epoch > Some(it));
-                // The list of a primary lacks the replicas that are cut off, so it never lowers the number.
-                let known = replicas.unwrap_or(record.replicas);
-                record.replicas = known.max(self.replicas.len());
-                (record.config_epoch, record.syncs) = (config_epoch, self.syncs);
-                (record.fewer_since, record.silence) = (None, None);
+                is_data_loss = record.config_epoch.is_some_and(|it| config_epoch > it);
+                record.config_epoch = record.config_epoch.max(Some(config_epoch));
+                (record.sentinels, record.replicas) = (sentinels, at_least(replicas));
+                (record.syncs, record.left_at, record.silence) = (self.syncs, None, None);
             }
-            (Authority::Address, None) => self.expect_by_address(&mut record, cluster),
-            (Authority::Address | Authority::NoAnswer | Authority::Replaced, Some(silence)) => {
-                record.silence = Some(silence);
+            Authority::Peer if record.silence.is_none() => {
+                record.replicas = at_least(record.replicas);
+                (record.syncs, record.left_at) = (self.syncs, None);
             }
-            _ => return None,
+            Authority::Address if record.silence.is_none() && self.most_lagging().is_none() => {
+                self.expect_by_address(&mut record, times);
+            }
+            Authority::Address | Authority::NoAnswer | Authority::Replaced => {
+                record.silence = Some(self.silence(times, usual)?);
+            }
+            Authority::Peer | Authority::TooFewSentinels => return None,
         }
         self.update(record, is_data_loss)
     }
 
     /// Y5: a replica that has left may have been promoted, so the others prove nothing until the address
-    /// has had time to follow.
-    fn expect_by_address(&self, record: &mut Record, cluster: Option<Cluster<'_>>) {
-        let attached = self.replicas.len();
-        let since = record.fewer_since.unwrap_or(self.server_time);
-        let has_followed = cluster.is_some_and(|it| self.age_of(since) > it.view.longest_ttl());
-        if attached >= record.replicas || has_followed {
-            (record.replicas, record.fewer_since) = (attached, None);
+    /// has had time to follow. That includes one that came and left unseen, although it was probably a backup.
+    fn expect_by_address(&self, record: &mut Record, times: Times) {
+        let wanted = self.replicas.len().max(record.replicas.min(1));
+        let has_unseen = wanted == 0 && (record.syncs != self.syncs || record.left_at.is_some());
+        let left_at = record.left_at.unwrap_or(self.server_time);
+        let has_followed = times.max_ttl.is_some_and(|it| self.age_of(left_at) > it);
+        if (wanted < record.replicas || has_unseen) && !has_followed {
+            record.left_at = Some(left_at);
         } else {
-            record.fewer_since = Some(since);
+            (record.replicas, record.left_at) = (wanted, None);
         }
         record.syncs = self.syncs;
     }
 
-    /// Y8: returns the update that ends a stored silence, once as many replicas acknowledge again.
-    pub(super) fn end_silence(&self, cluster: Option<Cluster<'_>>) -> Option<Update> {
-        let mut record = self.record.clone()?;
-        let silence = record.silence.take()?;
-        let is_back = |it: &&Replica| it.lag <= MAX_LAG && it.offset > silence.offset;
-        if self.replicas.iter().filter(is_back).count() < silence.replicas {
-            return None;
+    /// Y8: returns the update that ends a silence.
+    pub fn resolve(&self, resolution: Resolution) -> Option<Update> {
+        let mut record = self.stored();
+        let silence = record.silence.take();
+        if resolution == Resolution::Dismissed {
+            record.dismissed_below = self.offset.saturating_add(1);
+            let has_any = silence.is_some() || self.most_lagging().is_some();
+            return self.update(record, false).filter(|_| has_any);
         }
+        let silence = silence.filter(|it| self.has_ended(it))?;
         record.dismissed_below = silence.offset.saturating_add(1);
-        let is_data_loss = match cluster {
+        let is_data_loss = match resolution {
             // A promotion would have ended the link.
             _ if record.syncs == self.syncs => false,
-            Some(cluster) => self.may_have_been_replaced(&silence, cluster)?,
-            // A router has a view a moment later. A bootstrap has none, and only repeats its wait.
-            None => (!self.is_serving).then_some(true)?,
+            Resolution::Polled {
+                max_ttl,
+                is_confirmed,
+            } => !is_confirmed && self.age_of(silence.since) >= max_ttl / 2,
+            // A bootstrap only repeats its wait. A server that serves is left to the next poll.
+            _ => (!self.is_serving).then_some(true)?,
         };
         self.update(record, is_data_loss)
     }
 
-    /// Returns true if a successor may have granted locks during `silence`, or `None` until the other members
-    /// have had time to show that it has not.
-    fn may_have_been_replaced(&self, silence: &Silence, cluster: Cluster<'_>) -> Option<bool> {
-        let is_recent = |at: Instant| self.asked_at < at + cluster.view.view_lease();
-        if self.age_of(silence.since) < cluster.view.max_ttl() / 2 {
-            Some(false)
-        } else if cluster.view.len() == 1 {
-            Some(true)
-        } else if is_recent(cluster.confirmed_at) {
-            Some(false)
-        } else {
-            (!is_recent(cluster.known_since)).then_some(true)
-        }
+    /// Returns true if as many replicas acknowledge again as before `silence`.
+    fn has_ended(&self, silence: &Silence) -> bool {
+        let is_back = |it: &&Replica| !it.is_late() && it.offset > silence.offset;
+        self.replicas.iter().filter(is_back).count() >= silence.replicas
     }
 
     /// Returns the silence that is stored, or else the one that begins now.
-    fn silence(&self) -> Option<Silence> {
-        let record = self.record_or_new();
-        let is_silent = |it: &&Replica| it.lag > MAX_LAG;
-        let is_dismissed = |it: &&Replica| is_silent(it) && it.offset < record.dismissed_below;
-        let mut counted = self.replicas.iter().filter(|it| !is_dismissed(it));
-        // The list may already have the silent replica's replacement.
-        let replicas = counted.clone().count().min(record.replicas.max(1));
-        let found = counted.find(is_silent).map(|it| Silence {
+    fn silence(&self, times: Times, usual: usize) -> Option<Silence> {
+        let is_silent = |it: &&Replica| Duration::from_secs(it.lag) >= times.silence();
+        let found = self.most_lagging().filter(is_silent).map(|it| Silence {
             replica: it.address.clone(),
             since: self.server_time.saturating_sub(it.lag.saturating_mul(1000)),
             offset: self.offset,
-            replicas,
+            replicas: self.counted().count().min(usual).max(1),
         });
-        record.silence.or(found)
+        self.stored().silence.or(found)
     }
 
-    fn record_or_new(&self) -> Record {
+    /// Returns the replicas that have not been given up.
+    fn counted(&self) -> impl Iterator<Item = &Replica> {
+        let below = self.record.as_ref().map_or(0, |it| it.dismissed_below);
+        (self.replicas.iter()).filter(move |it| !it.is_late() || it.offset >= below)
+    }
+
+    /// Returns the late replica with the highest `lag`.
+    pub(super) fn most_lagging(&self) -> Option<&Replica> {
+        let late = self.counted().filter(|it| it.is_late());
+        late.max_by_key(|it| it.lag)
+    }
+
+    fn stored(&self) -> Record {
         self.record.clone().unwrap_or_else(|| Record {
             replicas: self.replicas.len(),
             ..Record::default()
