@@ -153,6 +153,22 @@ async fn a_replica_that_reattaches_after_a_long_silence_counts_as_a_data_loss() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_process_resumes_two_nodes_whose_replicas_are_back() {
+    let (first, second) = (Pair::start("8").await, Pair::start("8").await);
+    let other = format!(",redis://ringlock:secret@127.0.0.1:{}", second.port);
+    let router = first.connect(&other).await;
+    let before = granted(&router, KEY).await.fence();
+    tokio::join!(first.lose_replica(), second.lose_replica());
+    assert!(first.has_stored_silence() && second.has_stored_silence());
+    router.shutdown().await;
+    first.reattach_replica();
+    second.reattach_replica();
+    let url = format!("redis://ringlock:secret@127.0.0.1:{}", first.port) + SETTINGS + &other;
+    let job = || async { Router::connect(&url).await?.try_acquire(KEY).await };
+    assert!(until_ok(TIMEOUT, job).await.fence() > before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn with_three_nodes_one_silent_replica_costs_nothing() {
     let (pair, others) = (
         Pair::start("8").await,

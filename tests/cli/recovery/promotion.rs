@@ -27,6 +27,23 @@ fn replicated(replicas: usize) -> (RedisServer, Vec<RedisServer>) {
     (primary, started)
 }
 
+/// Freezes `replica`, and waits until it is silent at the default settings (Y6).
+fn silence(primary: &RedisServer, replica: &RedisServer) {
+    replica.freeze();
+    for lag in 1..=8 {
+        until("the lag grows", || {
+            let listed = primary.info("slave0").unwrap();
+            listed
+                .rsplit_once("lag=")
+                .unwrap()
+                .1
+                .parse::<u32>()
+                .unwrap()
+                >= lag
+        });
+    }
+}
+
 fn limit_writes(server: &RedisServer, min_replicas: u32, max_lag: u32) {
     for setting in [
         ("min-replicas-to-write", min_replicas),
@@ -67,8 +84,7 @@ fn a_silent_replica_stops_a_single_node_until_the_advised_command_has_run() {
     testbed.init();
     assert_eq!(check(&testbed)["verdict"], "ok");
     let port = replicas[0].info("tcp_port").unwrap();
-    replicas[0].freeze();
-    until("status fails", || testbed.run(&["status"]).code == 4);
+    silence(&testbed.servers[0], &replicas[0]);
     let (text, json) = testbed.both(&["status"], 4);
     assert!(text.starts_with("no key can be locked"), "{text}");
     assert_eq!(states(&json), [("a", "unproven")]);
@@ -87,8 +103,8 @@ fn one_silent_replica_of_three_nodes_is_reported_and_can_be_given_up() {
     let servers = vec![primary, RedisServer::start(), RedisServer::start()];
     let testbed = Testbed::from_servers(servers, 3);
     testbed.init();
-    replicas[0].freeze();
-    until("doctor warns", || check(&testbed)["verdict"] == "warn");
+    silence(&testbed.servers[0], &replicas[0]);
+    assert_eq!(check(&testbed)["verdict"], "warn");
     succeed(&testbed, "ringlock exec k -n -- true");
     let (text, _) = testbed.both(&["status"], 0);
     succeed(&testbed, advised(&text));

@@ -44,6 +44,23 @@ async fn the_sentinels_that_a_url_lacks_are_asked_and_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_sentinel_that_has_forgotten_its_peers_is_no_majority() {
+    let watched = Watched::start(3);
+    let router = builder().node("a", watched.url()).connect().await.unwrap();
+    let guard = granted(&router, "job").await;
+    for peer in &watched.sentinels[1..] {
+        assert!(peer.process.freeze());
+    }
+    watched.replica.freeze();
+    redis::cmd("SENTINEL")
+        .arg(("RESET", SERVICE))
+        .exec(&mut watched.sentinels[0].client())
+        .unwrap();
+    let refusal = refusal(&router, guard).await;
+    assert!(refusal.contains("too few sentinels"), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn half_of_the_sentinels_prove_a_primary_and_quarantine_none() {
     let mut watched = Watched::start(2);
     let router = builder().node("a", watched.url()).connect().await.unwrap();
