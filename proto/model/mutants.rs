@@ -489,6 +489,8 @@ mod proofs {
         with_fewer_replicas_at_once: FewerAtOnce in ADDRESS_MOVES,
         with_an_unseen_replica_ignored: FewerAtOnce in UNSEEN_REPLICA,
         without_a_stored_number_of_sentinels: SentinelsNotStored in RESET_SENTINEL,
+        with_an_older_replica_as_the_replacement: OlderReplaces in ADDRESS_WITH_TWO_REPLICAS,
+        without_a_stored_silence_under_sentinel: SilenceOnlyByAddress in HIDDEN_SENTINELS,
         with_one_sentinel: OneSentinel in SENTINEL_PARTITION,
         with_sentinels_of_two_epochs: MixedEpochs in SENTINEL_FAILBACK,
         with_a_quarantine_by_half: HalfQuarantines in EVEN_SENTINELS,

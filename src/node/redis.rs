@@ -254,9 +254,10 @@ impl Node for RedisNode {
         Box::pin(async move {
             let attempt = self.query_attempt();
             let setting = self.pipeline.evictions.on_data_loss();
+            let options = self.options.clone().named_at(&self.address);
             let resolved = attempt.limit(async {
                 let connection =
-                    handshake::connect(&self.address, &self.options, setting, &attempt).await?;
+                    handshake::connect(&self.address, &options, setting, &attempt).await?;
                 let mut exchange = Exchange::resume(connection.stream, &self.address);
                 let Some(mut check) = connection.replication else {
                     return Ok(false);

@@ -169,6 +169,43 @@ async fn a_new_process_resumes_two_nodes_whose_replicas_are_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_a_replica_that_attaches_during_a_silence_replaces_the_silent_one() {
+    // No process runs from before the second replica attaches until the first is silent.
+    let check = async |is_replacement: bool| {
+        let pair = Pair::start("60").await;
+        pair.connect("").await.shutdown().await;
+        let reaches = async |field, value| {
+            let has_value = || {
+                pair.primary
+                    .info(field)
+                    .is_some_and(|it| it.contains(value))
+            };
+            eventually(TIMEOUT, value, has_value).await;
+        };
+        if is_replacement {
+            pair.link.set(Mode::Stall);
+            reaches("slave0", "lag=2").await;
+        }
+        let _second =
+            RedisServer::start_on_tcp(&["--replicaof", "127.0.0.1", &pair.port.to_string()]);
+        reaches("slave1", "online").await;
+        pair.link.set(Mode::Stall);
+        reaches("slave0", "lag=4").await;
+        let router = Router::connect(pair.primary.admin_url() + SETTINGS)
+            .await
+            .unwrap();
+        if is_replacement {
+            drop(granted(&router, KEY).await);
+        } else {
+            reaches("slave0", "lag=8").await;
+            let error = router.try_acquire(KEY).await.unwrap_err();
+            assert!(error.to_string().contains("is silent"), "{error}");
+        }
+    };
+    tokio::join!(check(true), check(false));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn with_three_nodes_one_silent_replica_costs_nothing() {
     let (pair, others) = (
         Pair::start("8").await,

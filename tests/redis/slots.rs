@@ -257,3 +257,27 @@ async fn permits_of_a_slot_that_migrates() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silent_replicas_everywhere_stop_a_node_until_its_own_returns_or_is_given_up() {
+    let mut cluster = RedisCluster::start(Edition::System);
+    let tags = tags(&cluster);
+    let router = builder(&cluster, &tags[..1]).connect().await.unwrap();
+    let silence = async |cluster: &RedisCluster| {
+        (3..6).for_each(|replica| cluster.server(replica).freeze());
+        until_ok(READMISSION_TIMEOUT, || async {
+            match router.try_acquire("probe").await {
+                Err(error) if error.to_string().contains("is silent") => Ok(()),
+                other => Err(std::io::Error::other(format!("{other:?}"))),
+            }
+        })
+        .await;
+    };
+    silence(&cluster).await;
+    cluster.restart_replica(0);
+    drop(granted(&router, "returned").await);
+    silence(&cluster).await;
+    let rebalancer = router.rebalancer();
+    rebalancer.readmit([tags[0].clone()], |_| ()).await.unwrap();
+    drop(granted(&router, "given-up").await);
+}

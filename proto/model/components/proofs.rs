@@ -33,6 +33,10 @@ pub(crate) enum Mutant {
     SyncsIgnored,
     /// The remaining replicas prove a server as soon as one has left.
     FewerAtOnce,
+    /// A replica that attached before a silence counts as the silent one's replacement.
+    OlderReplaces,
+    /// Too few sentinels store no silence.
+    SilenceOnlyByAddress,
     /// One sentinel is enough.
     OneSentinel,
     /// The sentinels that reply are believed about their number.
@@ -72,11 +76,15 @@ pub(crate) struct Scenario {
     sentinels: (usize, usize),
     /// Whether the near sentinels restart without their state during the fault.
     is_sentinel_reset: bool,
+    /// From when the near side cannot ask the sentinels, and takes their answer for an address.
+    sentinels_hidden_at: u32,
     replicas: usize,
     /// When the far replica may be promoted.
     promotions: &'static [u32],
     /// When the near side's process may be replaced by a new one, or its frozen primary resumes.
     restarts: &'static [u32],
+    /// Whether the first process exits as the fault begins.
+    is_unwatched: bool,
     /// When the partition may heal, and the old primary is made the primary again.
     failbacks: &'static [u32],
     /// How long after the promotion the near side's address follows.
@@ -97,18 +105,25 @@ pub(crate) const SENTINEL_PARTITION: Scenario = Scenario {
     fault: Fault::Partition,
     sentinels: (1, 3),
     is_sentinel_reset: false,
+    sentinels_hidden_at: NEVER,
     replicas: 1,
     promotions: &[10, 11, 15, 40],
     restarts: &[NEVER, 12, 20, 50, 75, 100],
+    is_unwatched: false,
     failbacks: &[NEVER],
     address_delay: NEVER,
 };
 pub(crate) const SECOND_REPLICA: Scenario = Scenario {
     replicas: 2,
+    is_unwatched: true,
     ..SENTINEL_PARTITION
 };
 pub(crate) const RESET_SENTINEL: Scenario = Scenario {
     is_sentinel_reset: true,
+    ..SENTINEL_PARTITION
+};
+pub(crate) const HIDDEN_SENTINELS: Scenario = Scenario {
+    sentinels_hidden_at: 80,
     ..SENTINEL_PARTITION
 };
 /// The far half names the replica, which only a forced promotion achieves.
@@ -276,6 +291,9 @@ impl Run {
             (true, _) => Authority::TooFewSentinels,
             (false, 0) if has_followed => Authority::Replaced,
             (false, 0) => Authority::Address,
+            (false, _) if self.now >= self.scenario.sentinels_hidden_at * STEPS => {
+                Authority::Address
+            }
             (false, _) => self.ask_sentinels(false),
         }
     }
@@ -298,6 +316,7 @@ impl Run {
             offset: self.offset,
             syncs: self.syncs * u64::from(!self.is(Mutant::SyncsIgnored)),
             replicas: self.links.iter().map(replica).collect(),
+            link_ages: self.is(Mutant::OlderReplaces).then(Vec::new),
             record: self.record.clone(),
         };
         if let Some(record) = &mut seen.record
@@ -324,7 +343,10 @@ impl Run {
             Step::Store(update) => return self.store(&mut seen, update),
             Step::AskAuthority => {
                 let authority = self.authority();
-                if let Some(update) = self.prover.on_authority(&seen, times, authority) {
+                let is_skipped = self.is(Mutant::SilenceOnlyByAddress)
+                    && authority == Authority::TooFewSentinels;
+                let update = self.prover.on_authority(&seen, times, authority);
+                if let Some(update) = update.filter(|_| !is_skipped) {
                     self.store(&mut seen, update);
                     self.prover.on_authority(&seen, times, authority);
                 }
@@ -387,7 +409,8 @@ impl Run {
                     record.silence = None;
                 }
             }
-            if at(now) >= self.check_at {
+            let has_exited = self.scenario.is_unwatched && self.has_fault() && now < self.restart;
+            if at(now) >= self.check_at && !has_exited {
                 self.check();
             }
             never_stops &= self.grant().is_some();
@@ -445,6 +468,7 @@ fn no_lease_of_an_old_primary_outlasts_the_quarantine_of_its_successor() {
         SENTINEL_PARTITION,
         SECOND_REPLICA,
         RESET_SENTINEL,
+        HIDDEN_SENTINELS,
         ADDRESS_WITH_TWO_REPLICAS,
         EVEN_SENTINELS,
         FROZEN_PRIMARY,

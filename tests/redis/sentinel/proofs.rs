@@ -44,7 +44,7 @@ async fn the_sentinels_that_a_url_lacks_are_asked_and_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sentinel_that_has_forgotten_its_peers_is_no_majority() {
+async fn a_sentinel_that_has_forgotten_its_peers_is_no_majority_until_an_operator_says_so() {
     let watched = Watched::start(3);
     let router = builder().node("a", watched.url()).connect().await.unwrap();
     let guard = granted(&router, "job").await;
@@ -58,6 +58,10 @@ async fn a_sentinel_that_has_forgotten_its_peers_is_no_majority() {
         .unwrap();
     let refusal = refusal(&router, guard).await;
     assert!(refusal.contains("too few sentinels"), "{refusal}");
+    assert!(refusal.contains("readmit a"), "{refusal}");
+    let rebalancer = router.rebalancer();
+    rebalancer.readmit(["a".into()], |_| ()).await.unwrap();
+    assert_is_proved(&router).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -171,6 +171,12 @@ impl RedisCluster {
         });
     }
 
+    /// Kills the replica of this primary, and starts it again.
+    pub fn restart_replica(&mut self, primary: usize) {
+        self.servers[partner(primary)].0.kill();
+        self.revive(partner(primary));
+    }
+
     fn becomes(&self, index: usize, role: &str) {
         wait_until(CONVERGENCE_TIMEOUT, role, || {
             info(self.server(index), "INFO", "role").as_deref() == Some(role)

@@ -103,8 +103,6 @@ pub struct Prover {
     proven_at: Instant,
     /// The primary's offset at each recent check, oldest first.
     offsets: VecDeque<(Instant, u64)>,
-    /// How many replicas the server had at the last check at which none was late.
-    usual_replicas: Option<usize>,
     /// When the authority was last asked, and the record at that time.
     asked: Option<(Instant, Option<Record>)>,
 }
@@ -120,9 +118,6 @@ impl Prover {
         if let Some(update) = seen.resolve(Resolution::Checked) {
             return Step::Store(update);
         }
-        if seen.most_lagging().is_none() {
-            self.usual_replicas = Some(seen.replicas.len());
-        }
         // Y3: `lag` is no proof. It counts from when the primary read an acknowledgment, which may have
         // waited in its socket during a freeze.
         let is_acknowledged = |offset| seen.replicas.iter().all(|it| it.offset > offset);
@@ -135,9 +130,7 @@ impl Prover {
         let age = seen.asked_at.saturating_since(self.proven_at);
         // A node can go without a proof for days, so the questions become rarer. A late replica must be
         // found silent before the primary drops it.
-        let is_pending = seen.most_lagging().is_some()
-            && seen.record.as_ref().is_none_or(|it| it.silence.is_none());
-        let pause = if is_pending {
+        let pause = if seen.may_fall_silent() {
             interval / 4
         } else {
             (age / 5).min(interval)
@@ -162,7 +155,7 @@ impl Prover {
         times: Times,
         authority: Authority,
     ) -> Option<Update> {
-        let update = seen.revise(authority, times, self.usual_replicas.unwrap_or(usize::MAX));
+        let update = seen.revise(authority, times);
         if update.is_none() && seen.doubt(authority, times).is_none() {
             self.proven_at = self.proven_at.max(seen.proved_by(authority));
         }

@@ -106,12 +106,15 @@ impl ReplicationCheck {
             return Err(malformed_reply("EVALSHA"));
         };
         (self.stored, self.has_state) = (stored.into(), has_state == 1);
-        let seen = Replication {
+        let mut seen = Replication {
             asked_at,
             server_time: time.unsigned_abs(),
             is_serving: is_serving == 1,
             ..identity.replication(&self.run_id, stored)
         };
+        if seen.may_fall_silent() {
+            seen.link_ages = link_ages(link).await?;
+        }
         if update.is_some_and(|it| it.is_data_loss && seen.record.as_ref() == Some(&it.record)) {
             events::primary_returned(&self.address);
         }
@@ -168,6 +171,7 @@ impl Identity {
             offset: self.number("master_repl_offset"),
             syncs: self.syncs(),
             replicas: self.replicas().collect(),
+            link_ages: None,
             record: stored.filter(|it| it.run_id == run_id).map(|it| it.record),
         }
     }
@@ -180,6 +184,18 @@ impl Identity {
     fn syncs(&self) -> u64 {
         (self.number("sync_full")).saturating_add(self.number("sync_partial_ok"))
     }
+}
+
+/// Returns [`Replication::link_ages`].
+async fn link_ages(link: &mut impl Link) -> Result<Option<Vec<u64>>, NodeError> {
+    let mut question = Vec::new();
+    command(&mut question, &[b"CLIENT", b"LIST", b"TYPE", b"replica"]);
+    let answer = link.send(question, 1).await?;
+    Ok(Replies::new(&answer).bulk().map(|list| {
+        let list = String::from_utf8_lossy(list);
+        let ages = list.split(' ').filter_map(|it| it.strip_prefix("age="));
+        ages.filter_map(|it| it.parse().ok()).collect()
+    }))
 }
 
 /// Parses a replica's line of INFO. Returns `None` for a backup tool, which announces no port.

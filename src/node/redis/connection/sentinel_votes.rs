@@ -70,7 +70,9 @@ impl Service {
             }
         }
         let authority = votes.authority(seen.is_serving);
-        let cannot_ask = is_refused || is_in_contact && 2 * listed.len() <= votes.total();
+        // Behind NAT, the listed sentinels reach the others, and this process does not.
+        let is_hidden = is_in_contact && votes.total() >= recorded.max(2 * listed.len());
+        let cannot_ask = is_refused || is_hidden;
         (authority != Authority::TooFewSentinels || !cannot_ask).then_some(authority)
     }
 

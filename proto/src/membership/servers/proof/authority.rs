@@ -52,7 +52,10 @@ impl Doubt {
                 shell_quote(node)
             ),
             Self::ReplicaReturned => "a replica is back after a silence, and may have been the primary meanwhile: any process that uses the cluster takes the next step".into(),
-            Self::TooFewSentinels => "its replica may have been promoted, because too few sentinels name the server as the primary: make a majority of them reachable, or have them forget those that are gone (SENTINEL RESET)".into(),
+            Self::TooFewSentinels => format!(
+                "its replica may have been promoted, because too few sentinels name the server as the primary: make a majority of them reachable; or, if the others will not return and no other server has become the primary, send SENTINEL RESET to the remaining ones and run `ringlock readmit {} --wait`",
+                shell_quote(node)
+            ),
             Self::NoAnswer => "a replica has left and may have been promoted, and new connections fail: `ringlock doctor` shows why".into(),
             Self::Replaced => "another server has become the primary: wait until that one is admitted".into(),
         }

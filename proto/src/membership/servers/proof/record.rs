@@ -44,6 +44,9 @@ pub struct Replication {
     pub syncs: u64,
     /// The replicas that are attached.
     pub replicas: Vec<Replica>,
+    /// The seconds since each replica or backup tool connected. Read only if [`Self::may_fall_silent`], and
+    /// if the user is allowed to.
+    pub link_ages: Option<Vec<u64>>,
     /// The record of this run of the server.
     pub record: Option<Record>,
 }
@@ -68,7 +71,7 @@ pub struct Record {
     pub dismissed_below: u64,
 }
 
-/// A replica that has fallen silent behind a plain address, and may have been promoted.
+/// A replica that has fallen silent while no authority names the server, and may have been promoted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Silence {
     /// That replica's address.
@@ -105,6 +108,11 @@ impl Replication {
         self.has_expected_replicas() && !self.replicas.iter().any(Replica::is_late)
     }
 
+    /// Returns true if a replica is late, and no silence is stored yet.
+    pub fn may_fall_silent(&self) -> bool {
+        self.most_lagging().is_some() && self.stored().silence.is_none()
+    }
+
     /// Returns why the answer of the `authority` is no proof, if it is none.
     pub fn doubt(&self, authority: Authority, times: Times) -> Option<Doubt> {
         let silence = match authority {
@@ -112,7 +120,7 @@ impl Replication {
             Authority::TooFewSentinels => return Some(Doubt::TooFewSentinels),
             Authority::Replaced => return Some(Doubt::Replaced),
             Authority::Peer => self.stored().silence,
-            Authority::Address | Authority::NoAnswer => self.silence(times, usize::MAX),
+            Authority::Address | Authority::NoAnswer => self.silence(times),
         };
         match silence {
             Some(silence) if self.has_ended(&silence) => Some(Doubt::ReplicaReturned),
@@ -130,14 +138,8 @@ impl Replication {
         self.asked_at - Duration::from_secs(late.map_or(0, |it| it.lag.saturating_add(1)))
     }
 
-    /// Returns the update that the answer of the `authority` calls for. The server had `usual` replicas before
-    /// one was late: any further ones are its replacement.
-    pub(super) fn revise(
-        &self,
-        authority: Authority,
-        times: Times,
-        usual: usize,
-    ) -> Option<Update> {
+    /// Returns the update that the answer of the `authority` calls for.
+    pub(super) fn revise(&self, authority: Authority, times: Times) -> Option<Update> {
         let (mut record, mut is_data_loss) = (self.stored(), false);
         // The list of a primary lacks the replicas that are cut off, so it never lowers the number.
         let at_least = |known: usize| known.max(self.replicas.len()).max(1);
@@ -160,10 +162,8 @@ impl Replication {
             Authority::Address if record.silence.is_none() && self.most_lagging().is_none() => {
                 self.expect_by_address(&mut record, times);
             }
-            Authority::Address | Authority::NoAnswer | Authority::Replaced => {
-                record.silence = Some(self.silence(times, usual)?);
-            }
-            Authority::Peer | Authority::TooFewSentinels => return None,
+            Authority::Peer => return None,
+            _ => record.silence = Some(self.silence(times)?),
         }
         self.update(record, is_data_loss)
     }
@@ -188,8 +188,9 @@ impl Replication {
         let mut record = self.stored();
         let silence = record.silence.take();
         if resolution == Resolution::Dismissed {
-            record.dismissed_below = self.offset.saturating_add(1);
-            let has_any = silence.is_some() || self.most_lagging().is_some();
+            let has_any =
+                silence.is_some() || self.most_lagging().is_some() || record.sentinels > 0;
+            (record.dismissed_below, record.sentinels) = (self.offset.saturating_add(1), 0);
             return self.update(record, false).filter(|_| has_any);
         }
         let silence = silence.filter(|it| self.has_ended(it))?;
@@ -214,13 +215,18 @@ impl Replication {
     }
 
     /// Returns the silence that is stored, or else the one that begins now.
-    fn silence(&self, times: Times, usual: usize) -> Option<Silence> {
+    fn silence(&self, times: Times) -> Option<Silence> {
         let is_silent = |it: &&Replica| Duration::from_secs(it.lag) >= times.silence();
+        // A replica that has attached since is the silent one's replacement.
+        let older = |silent: &Replica| match &self.link_ages {
+            Some(ages) => ages.iter().filter(|age| **age >= silent.lag).count(),
+            None => usize::MAX,
+        };
         let found = self.most_lagging().filter(is_silent).map(|it| Silence {
             replica: it.address.clone(),
             since: self.server_time.saturating_sub(it.lag.saturating_mul(1000)),
             offset: self.offset,
-            replicas: self.counted().count().min(usual).max(1),
+            replicas: self.counted().count().min(older(it)).max(1),
         });
         self.stored().silence.or(found)
     }
