@@ -196,19 +196,28 @@ async fn a_router_that_missed_a_change_asks_its_other_nodes_before_it_bootstraps
 /// The other cluster has a lower epoch, and would keep its majority without the shared node.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_router_does_not_take_over_a_node_that_serves_another_cluster() {
-    let (servers, urls) = servers(5, &[]);
-    let links = [0, 1, 2].map(|node| Proxy::in_mode(servers[node].socket(), Mode::Pass));
+    let (servers, urls) = servers(6, &[]);
+    let other = builder(&urls[3..4]).node("x", &urls[4]).node("y", &urls[5]);
+    let other = other.replicas(3).connect().await.unwrap();
+    let _held = other.acquire(KEY).keep_alive().await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let target = Target::new(servers[0].socket());
+    let links = [
+        Proxy::on(directory.path().join("a"), target.clone(), Mode::Pass),
+        Proxy::in_mode(servers[1].socket(), Mode::Pass),
+        Proxy::in_mode(servers[2].socket(), Mode::Pass),
+    ];
     let router = builder(&links.each_ref().map(Proxy::url));
     let router = router.replicas(3).connect().await.unwrap();
     let above = hours_above(router.view().fences().end().try_into().unwrap(), 100);
     let rebalancer = router.rebalancer();
     let raised = rebalancer.raise_fences(above, RaiseLimit::OneYear, |_| {});
     raised.await.unwrap();
+    assert!(other.view().id().epoch < router.view().id().epoch);
+
     links.iter().for_each(|link| link.set(Mode::Cut));
-    servers.iter().for_each(RedisServer::flush);
-    let other = builder(&urls[..1]).node("x", &urls[3]).node("y", &urls[4]);
-    let other = other.replicas(3).connect().await.unwrap();
-    let _held = other.acquire(KEY).keep_alive().await.unwrap();
+    servers[1..3].iter().for_each(RedisServer::flush);
+    target.set(servers[3].socket());
     links.iter().for_each(|link| link.set(Mode::Pass));
     until_refused(&router, "node a has a view with other members").await;
 }
