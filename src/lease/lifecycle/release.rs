@@ -129,8 +129,11 @@ pub(crate) fn answered(lease: &Arc<Lease>, from: NodeIndex, answer: Answer) {
         if answer.is_err() {
             PendingRelease::new(lease, (at, from), None, OwedTo::Release).on_reply(&answer);
         } else if is_unreplicated {
-            // M7: the reconciler follows a sealed node to its replica.
-            at.refresh.wake();
+            // M7: the reconciler follows a sealed node to its replica. Waking it again would only
+            // lengthen its backoff.
+            if at.needs_refresh(from, None) {
+                at.refresh.wake();
+            }
             lease.release_at(at, from, None);
         }
     }
