@@ -64,7 +64,7 @@ pub struct RedisNode {
     address: Arc<Address>,
     pipeline: Arc<Pipeline>,
     tracker: Arc<Tracker>,
-    /// The options as they were given, for other servers of the same service.
+    /// The options, with the hash tag of the address.
     options: RedisOptions,
     executor: Executor,
     /// Marks real time as in use, because a server does not follow a paused test clock.
@@ -95,7 +95,7 @@ impl RedisNode {
         url: &str,
         options: RedisOptions,
     ) -> Result<Self, String> {
-        let address = parse_address(url, &options)?;
+        let (address, options) = resolve(url, options)?;
         let name = address.to_string();
         let executor = executor.map_err(|error| format!("cannot be used: {error:#}"))?;
         Ok(Self::start(&name, address, options, executor))
@@ -103,8 +103,6 @@ impl RedisNode {
 
     /// Creates a node that events and metrics call `name`, and starts its tasks.
     fn start(name: &str, address: Arc<Address>, options: RedisOptions, executor: Executor) -> Self {
-        let given = options.clone();
-        let options = options.named_at(&address);
         let pipeline = Arc::new(Pipeline::new(PipelineMeter::new(name), options.literal));
         (pipeline.evictions).set_ignored(options.on_data_loss == OnDataLoss::Continue);
         let tracker = Tracker::new(Arc::clone(&address), &options);
@@ -117,7 +115,7 @@ impl RedisNode {
         let driver = pipeline::connection_task::ConnectionTask::new(
             name,
             Arc::clone(&address),
-            options,
+            options.clone(),
             Arc::clone(&pipeline),
             Arc::clone(&tracker),
         );
@@ -127,7 +125,7 @@ impl RedisNode {
             address,
             pipeline,
             tracker,
-            options: given,
+            options,
             _time: RealTime::on(executor.application.runtime.as_ref()),
             executor,
         }
@@ -139,8 +137,7 @@ impl RedisNode {
         url: &str,
         executor: &Executor,
     ) -> Result<Self, String> {
-        let options = RedisOptions::from_config(config, node);
-        let address = parse_address(url, &options)?;
+        let (address, options) = resolve(url, RedisOptions::from_config(config, node))?;
         Ok(Self::start(
             &node.name,
             address,
@@ -188,14 +185,15 @@ impl RedisNode {
     }
 }
 
-/// Parses the URL of a node that will be connected to.
-fn parse_address(url: &str, options: &RedisOptions) -> Result<Arc<Address>, String> {
-    let address = Arc::new(Address::from_node(url, options)?);
+/// Parses the URL of a node that will be connected to, and adds its hash tag to the `options`.
+fn resolve(url: &str, options: RedisOptions) -> Result<(Arc<Address>, RedisOptions), String> {
+    let address = Arc::new(Address::from_node(url, &options)?);
     let ignored = ignored_fields(url);
     if !ignored.is_empty() {
         events::fields_ignored(&address, &ignored);
     }
-    Ok(address)
+    let options = options.named_at(&address);
+    Ok((address, options))
 }
 
 impl Node for RedisNode {
@@ -254,18 +252,20 @@ impl Node for RedisNode {
         Box::pin(async move {
             let attempt = self.query_attempt();
             let setting = self.pipeline.evictions.on_data_loss();
-            let options = self.options.clone().named_at(&self.address);
             let resolved = attempt.limit(async {
                 let connection =
-                    handshake::connect(&self.address, &options, setting, &attempt).await?;
+                    handshake::connect(&self.address, &self.options, setting, &attempt).await?;
                 let mut exchange = Exchange::resume(connection.stream, &self.address);
                 let Some(mut check) = connection.replication else {
                     return Ok(false);
                 };
                 let update = check.run(&mut exchange, None).await?.resolve(resolution);
-                let is_serving = check.run(&mut exchange, update.as_ref()).await?.is_serving;
+                let is_absent = match update {
+                    Some(update) => !check.run(&mut exchange, Some(&update)).await?.is_serving,
+                    None => false,
+                };
                 self.pipeline.proof.changed.notify_one();
-                Ok(update.is_some() && !is_serving)
+                Ok(is_absent)
             });
             (resolved.await).unwrap_or_else(|| Err(attempt.timeout_error(&self.address)))
         })
@@ -343,8 +343,7 @@ impl Node for RedisNode {
                 NodeState::Quarantined => StoredTime::Quarantine,
                 NodeState::Absent => return Ok(None),
             };
-            let namespace = self.options.clone().named_at(&self.address).namespace;
-            let member = format!("{namespace}!m").into_bytes();
+            let member = format!("{}!m", self.options.namespace).into_bytes();
             self.ask(async |server| server.age_of(&member, time).await)
                 .await
         })
@@ -352,8 +351,7 @@ impl Node for RedisNode {
 
     fn accepts_writes(&self) -> BoxFuture<'_, Result<bool, NodeError>> {
         Box::pin(async move {
-            let namespace = self.options.clone().named_at(&self.address).namespace;
-            let key = format!("{namespace}!probe").into_bytes();
+            let key = format!("{}!probe", self.options.namespace).into_bytes();
             let refusal = self.ask(async |server| server.write_refusal(&key).await);
             Ok(refusal.await?.is_none())
         })
@@ -361,8 +359,8 @@ impl Node for RedisNode {
 
     fn lock_denial(&self) -> BoxFuture<'_, Option<NodeError>> {
         Box::pin(async move {
-            let prefix = self.options.clone().named_at(&self.address).key_prefix;
-            let answer = self.ask(async |server| server.lock_denial(prefix.as_bytes()).await);
+            let prefix = self.options.key_prefix.as_bytes();
+            let answer = self.ask(async |server| server.lock_denial(prefix).await);
             answer.await.ok().flatten()
         })
     }

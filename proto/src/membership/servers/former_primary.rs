@@ -7,7 +7,7 @@ use crate::node::message::{NodeStatus, Request};
 /// Ends the nonce of a former primary.
 const STOPPED: &str = "-stopped";
 
-/// Ends the nonce of a server that version 0.2.4 or earlier took for one.
+/// Another ending that such a server may have stored.
 const BYPASSED: &str = "-bypassed";
 
 /// Returns the request that quarantines a former primary under a nonce made from `fresh`.

@@ -110,7 +110,7 @@ impl Replication {
 
     /// Returns true if a replica is late, and no silence is stored yet.
     pub fn may_fall_silent(&self) -> bool {
-        self.most_lagging().is_some() && self.stored().silence.is_none()
+        self.most_lagging().is_some() && self.record.as_ref().is_none_or(|it| it.silence.is_none())
     }
 
     /// Returns why the answer of the `authority` is no proof, if it is none.
