@@ -106,7 +106,10 @@ impl Process {
     pub(crate) fn start(reported: &Reported) -> Self {
         let path = reported.directory.join(format!("{}.out", reported.number));
         let out = std::fs::File::create(path).expect("a file");
-        let mut child = Command::new(std::env::current_exe().expect("this very program"))
+        // Workers use all the CPU that they get. The servers and the network have machines of their own
+        // in a real deployment, and must not starve.
+        let mut child = Command::new("nice")
+            .arg(std::env::current_exe().expect("this very program"))
             .args(["the_process", "--exact", "--nocapture"])
             .env(
                 REPORTED,

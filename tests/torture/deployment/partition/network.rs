@@ -194,9 +194,11 @@ async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: Link) 
 /// Returns the placed process that has the socket with these local and remote ports.
 async fn find_caller(ports: (u16, u16), state: &mut watch::Receiver<State>) -> Option<(u32, Side)> {
     loop {
-        let socket = format!("socket:[{}]", inode(ports)?).into();
+        inode(ports)?;
         let State { sides, owners, .. } = state.borrow_and_update().clone();
         let search = move || {
+            // A caller that has given up meanwhile would cost a search of every process.
+            let socket = format!("socket:[{}]", inode(ports)?).into();
             // Most connections come from the latest jobs.
             let mut unread = sides.keys().rev();
             loop {
