@@ -174,30 +174,46 @@ async fn only_a_replica_that_attaches_during_a_silence_replaces_the_silent_one()
     let check = async |is_replacement: bool| {
         let pair = Pair::start("60").await;
         pair.connect("").await.shutdown().await;
-        let reaches = async |field, value| {
-            let has_value = || {
+        let lags = async |seconds: u64| {
+            let lag = || {
                 pair.primary
-                    .info(field)
-                    .is_some_and(|it| it.contains(value))
+                    .info("slave0")?
+                    .split(',')
+                    .find_map(|it| it.strip_prefix("lag="))?
+                    .parse()
+                    .ok()
             };
-            eventually(TIMEOUT, value, has_value).await;
+            eventually(TIMEOUT, "the replica lags", || lag() >= Some(seconds)).await;
         };
         if is_replacement {
             pair.link.set(Mode::Stall);
-            reaches("slave0", "lag=2").await;
+            lags(2).await;
         }
         let _second =
             RedisServer::start_on_tcp(&["--replicaof", "127.0.0.1", &pair.port.to_string()]);
-        reaches("slave1", "online").await;
+        let is_online = || {
+            pair.primary
+                .info("slave1")
+                .is_some_and(|it| it.contains("online"))
+        };
+        eventually(TIMEOUT, "the second replica is online", is_online).await;
+        // Ages and lags are whole seconds, so the order of two events shows only if they are further apart.
+        let is_older = || {
+            let mut list = redis::cmd("CLIENT");
+            let list = list.arg(&["LIST", "TYPE", "replica"]);
+            let list: String = list.query(&mut pair.primary.client()).unwrap();
+            is_replacement || !(0..3).any(|age| list.contains(&format!(" age={age} ")))
+        };
+        eventually(TIMEOUT, "the second replica's link is older", is_older).await;
         pair.link.set(Mode::Stall);
-        reaches("slave0", "lag=4").await;
+        lags(4).await;
         let router = Router::connect(pair.primary.admin_url() + SETTINGS)
             .await
             .unwrap();
         if is_replacement {
             drop(granted(&router, KEY).await);
         } else {
-            reaches("slave0", "lag=8").await;
+            lags(8).await;
             let error = router.try_acquire(KEY).await.unwrap_err();
             assert!(error.to_string().contains("is silent"), "{error}");
         }
