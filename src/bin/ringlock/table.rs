@@ -2,22 +2,14 @@
 
 use std::fmt;
 
-use console::{Alignment, Term, measure_text_width, pad_str, style};
+use comfy_table::{ColumnConstraint, ContentArrangement, presets};
+use console::{Term, measure_text_width, style};
 
 /// The column separator.
 const GAP: &str = "  ";
 
-/// The minimum width to which the last column is wrapped.
-const MIN_WRAP_WIDTH: usize = 24;
-
-/// The minimum width of a truncated cell. Shorter keys could not be told apart.
-const MIN_TRUNCATED_WIDTH: usize = 12;
-
-/// Returns the width of stdout, or `None` if it is not a terminal and lines should not be wrapped.
-fn width() -> Option<usize> {
-    let (_, columns) = Term::stdout().size_checked()?;
-    Some(columns.into())
-}
+/// The least width to which a cell is truncated, and that the last column needs.
+const MIN_CELL_WIDTH: u16 = 24;
 
 /// A table with column headers, fitted to the terminal width.
 #[derive(Clone, Debug, Default)]
@@ -59,128 +51,65 @@ impl Table {
         self.rows.push(cells.into_iter().map(Into::into).collect());
     }
 
-    /// Renders the table within `width` characters if possible. It tries, in order: wrapping the
-    /// last column, hiding columns, truncating long cells further, and printing each row as a
-    /// paragraph.
-    fn fit(&self, width: usize) -> String {
-        // Two such columns leave room for the others.
-        let long = (width / 4).max(MIN_WRAP_WIDTH);
-        self.shortened(long).fit_whole(width)
-    }
-
-    /// Returns a copy with long cells truncated to `max` characters.
-    fn shortened(&self, max: usize) -> Self {
-        let mut table = self.clone();
-        for row in &mut table.rows {
-            for (head, cell) in self.heads.iter().zip(row) {
-                if self.truncated_columns.contains(&&**head) {
-                    *cell = shortened(cell, max);
-                }
+    /// Renders the table within the `width` of a terminal, if there is one.
+    fn fit(&self, width: Option<u16>) -> String {
+        let mut table = comfy_table::Table::new();
+        table.load_preset(presets::NOTHING).force_no_tty();
+        if !self.heads.is_empty() {
+            table.set_header((self.heads.iter()).map(|it| style(it.to_uppercase()).bold()));
+        }
+        // Two truncated columns leave room for the others.
+        let longest = width.map(|it| usize::from(MIN_CELL_WIDTH.max(it / 4)));
+        let cell = |(column, text): (usize, &String)| match (self.heads.get(column), longest) {
+            (Some(head), Some(max)) if self.truncated_columns.contains(&&**head) => {
+                shortened(text, max)
+            }
+            _ => text.clone(),
+        };
+        for row in &self.rows {
+            table.add_row(row.iter().enumerate().map(cell));
+        }
+        table
+            .column_iter_mut()
+            .for_each(|it| _ = it.set_padding((0, GAP.len() as u16)));
+        let Some(width) = width else {
+            return table.trim_fmt();
+        };
+        let mut widths = table.column_max_content_widths();
+        widths
+            .last_mut()
+            .into_iter()
+            .for_each(|it| *it = MIN_CELL_WIDTH.min(*it));
+        let mut hidden = Vec::new();
+        for name in self.optional_columns {
+            let needed = widths
+                .iter()
+                .filter(|it| **it > 0)
+                .map(|&it| usize::from(it) + GAP.len());
+            let index = self.heads.iter().position(|it| it == name);
+            if needed.sum::<usize>() > width.into()
+                && let Some(column) = index.and_then(|it| table.column_mut(it))
+            {
+                widths[column.set_constraint(ColumnConstraint::Hidden).index] = 0;
+                hidden.push(*name);
             }
         }
         table
-    }
-
-    fn fit_whole(&self, width: usize) -> String {
-        let heads = self
-            .heads
-            .len()
-            .max(self.rows.iter().map(Vec::len).max().unwrap_or(0));
-        let mut shown: Vec<usize> = (0..heads).collect();
-        let mut missing = Vec::new();
-        let mut spare = self.optional_columns.iter();
-        loop {
-            let widths: Vec<usize> = shown.iter().map(|&column| self.width_of(column)).collect();
-            let Some((last, others)) = widths.split_last() else {
-                return String::new();
-            };
-            let taken: usize = others.iter().map(|width| width + GAP.len()).sum();
-            if taken + last.min(&MIN_WRAP_WIDTH) <= width || self.heads.is_empty() {
-                let last = width.saturating_sub(taken).max(MIN_WRAP_WIDTH);
-                let mut lines = self.lines(&shown, others, last);
-                if !missing.is_empty() {
-                    lines.push(format!(
-                        "(hidden columns: {}; see -o json)",
-                        missing.join(", ")
-                    ));
-                }
-                return lines.join("\n");
-            }
-            let Some(name) = spare.next() else {
-                return match self.room_for_long(&shown, &widths, width) {
-                    Some(max) => self.shortened(max).fit_whole(width),
-                    None => self.paragraphs(width),
-                };
-            };
-            shown.retain(|&column| self.heads[column] != *name);
-            missing.push(*name);
+            .set_content_arrangement(ContentArrangement::Dynamic)
+            .set_width(width);
+        match hidden.join(", ") {
+            names if names.is_empty() => table.trim_fmt(),
+            names => format!(
+                "{}\n(hidden columns: {names}; see -o json)",
+                table.trim_fmt()
+            ),
         }
-    }
-
-    /// Returns the width for long cells that leaves room for the other columns, or `None` if
-    /// truncating does not help.
-    fn room_for_long(&self, shown: &[usize], widths: &[usize], width: usize) -> Option<usize> {
-        let columns = shown.iter().zip(widths);
-        let (long, others): (Vec<_>, Vec<_>) = columns
-            .partition(|(column, _)| self.truncated_columns.contains(&&*self.heads[**column]));
-        let others: usize = others.iter().map(|(_, width)| *width + GAP.len()).sum();
-        let room = width.checked_sub(others)?.checked_div(long.len())?;
-        let max = room.checked_sub(GAP.len())?;
-        let is_longer = long.iter().any(|(_, width)| **width > max);
-        (max >= MIN_TRUNCATED_WIDTH && is_longer).then_some(max)
-    }
-
-    fn width_of(&self, column: usize) -> usize {
-        let cells = self.rows.iter().filter_map(|row| row.get(column));
-        let cells = cells.chain(self.heads.get(column));
-        cells
-            .map(|cell| measure_text_width(cell))
-            .max()
-            .unwrap_or(0)
-    }
-
-    /// Renders the `shown` columns. `widths` covers all but the last column, which is wrapped to
-    /// `last` characters.
-    fn lines(&self, shown: &[usize], widths: &[usize], last: usize) -> Vec<String> {
-        let heads = self
-            .heads
-            .iter()
-            .map(|head| style(head.to_uppercase()).bold().to_string());
-        let heads: Vec<String> = heads.collect();
-        let heads = (!heads.is_empty()).then_some(&heads);
-        let mut lines = Vec::new();
-        for row in heads.into_iter().chain(&self.rows) {
-            let cell = |column: usize| row.get(column).map_or("", String::as_str);
-            let mut line = String::new();
-            for (&column, &width) in shown.iter().zip(widths) {
-                line += &pad_str(cell(column), width, Alignment::Left, None);
-                line += GAP;
-            }
-            let indent = " ".repeat(measure_text_width(&line));
-            let text = shown.last().map_or("", |&column| cell(column));
-            line += &wrap(text, last).join(&format!("\n{indent}"));
-            lines.push(line.trim_end().to_owned());
-        }
-        lines
-    }
-
-    /// Renders each row as a paragraph headed by its first cell.
-    fn paragraphs(&self, width: usize) -> String {
-        let paragraphs = self.rows.iter().map(|row| {
-            let mut facts = Self::default();
-            for (head, cell) in self.heads.iter().zip(row).skip(1) {
-                facts.add_row([&format!("  {head}"), cell]);
-            }
-            let name = row.first().map_or("", String::as_str);
-            format!("{}\n{}", style(name).bold(), facts.fit(width))
-        });
-        paragraphs.collect::<Vec<_>>().join("\n")
     }
 }
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.fit(width().unwrap_or(usize::MAX)))
+        f.write_str(&self.fit(Term::stdout().size_checked().map(|(_, columns)| columns)))
     }
 }
 
@@ -267,24 +196,19 @@ mod tests {
         let whole = "NODE  STATE    SIZE     FOUND\n\
                      a     serving  1234567  nothing that is worth a word of it\n\
                      b     absent   1";
-        assert_eq!(nodes().fit(usize::MAX), whole);
+        assert_eq!(nodes().fit(None), whole);
         let broken = "NODE  STATE    SIZE     FOUND\n\
                       a     serving  1234567  nothing that is worth a\n\
                       \x20                       word of it\n\
                       b     absent   1";
-        assert_eq!(nodes().fit(50), broken);
+        assert_eq!(nodes().fit(Some(50)), broken);
         let without = "NODE  STATE    FOUND\n\
                        a     serving  nothing that is worth a\n\
                        \x20              word of it\n\
                        b     absent\n\
                        (hidden columns: size; see -o json)";
-        assert_eq!(nodes().fit(40), without);
-        let paragraphs = "a\n  state  serving\n  size   1234567\n\
-                          \x20 found  nothing that is worth a\n\
-                          \x20        word of it\n\
-                          b\n  state  absent\n  size   1\n  found";
-        assert_eq!(nodes().fit(30), paragraphs);
-        assert_eq!(Table::default().fit(30), "");
+        assert_eq!(nodes().fit(Some(42)), without);
+        assert_eq!(Table::default().fit(Some(30)), "");
     }
 
     #[test]
