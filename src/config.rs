@@ -30,8 +30,8 @@ mod node;
 pub(crate) mod node_url;
 pub(crate) mod origin;
 mod password;
+mod query;
 pub(crate) mod retain;
-mod shown_url;
 pub(crate) mod source_text;
 pub(crate) mod text_file;
 pub(crate) mod timeouts;
@@ -87,7 +87,8 @@ pub struct Config {
     /// Replica counts for specific key prefixes.
     #[serde(default, rename = "override")]
     pub overrides: Vec<Override>,
-    /// The permit limits of semaphores, by key prefix. This is a cluster-wide setting.
+    /// The permit limits of semaphores, by key prefix. This is a cluster-wide setting. A router that
+    /// finds a higher limit in the cluster keeps to its own.
     #[serde(default)]
     pub permits: Vec<PermitLimit>,
     /// Lease retention times for specific key prefixes.
@@ -99,9 +100,6 @@ pub struct Config {
     /// Whether `nodes` are only seed addresses, and any topology of their cluster is accepted.
     #[serde(skip)]
     pub(crate) only_seeds: bool,
-    /// The replicas that a builder requires of a cluster that it knows only by URLs.
-    #[serde(skip)]
-    pub(crate) min_replicas: usize,
     /// The settings in the URLs, if the configuration is a list of URLs.
     #[serde(skip)]
     pub(crate) url_settings: Option<UrlSettings>,
@@ -183,8 +181,8 @@ pub struct RouterConfig {
     /// The prefix added to each lock's Redis key. Use `""` to share locks with other Redlock
     /// clients.
     ///
-    /// A cluster keeps the prefix that it was created with. A router adopts the cluster's if its own
-    /// is the default or comes from a URL. See the guide's section on
+    /// A cluster keeps the prefix that it was created with. A router that sets none adopts the
+    /// cluster's, and one that sets another is refused. See the guide's section on
     /// [migration](crate::guide::migration).
     pub key_prefix: String,
     /// The prefix of the Redis keys that hold ringlock's internal state, followed by `!`. Clusters
@@ -193,8 +191,8 @@ pub struct RouterConfig {
     /// Whether and how to initialize a cluster whose nodes have no ringlock state.
     pub init: Init,
     /// Whether a server that may have lost locks waits for them to expire, which is the default.
-    /// A cluster keeps the setting that it was created with, and a router with the default refuses
-    /// a cluster that continues. See the guide's section on [skipping the
+    /// A cluster keeps the setting that it was created with. A router with the other one is refused,
+    /// unless it has `continue` and [`Init::Never`]. See the guide's section on [skipping the
     /// quarantine](crate::guide::guarantees#skipping-the-quarantine).
     #[serde(skip_serializing_if = "is_default")]
     pub on_data_loss: OnDataLoss,
@@ -203,6 +201,22 @@ pub struct RouterConfig {
     /// The label that other clients see for this holder; the default is `host:pid`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
+    #[serde(skip)]
+    pub(crate) stated: Stated,
+}
+
+/// The settings that the user has stated, and which therefore count even if they equal the default.
+/// All values compare equal, so that a configuration equals its serialized form.
+#[derive(Clone, Copy, Debug, Default, Eq)]
+pub(crate) struct Stated {
+    replicas: bool,
+    key_prefix: bool,
+}
+
+impl PartialEq for Stated {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 #[expect(deprecated, reason = "a value has every field")]
@@ -230,6 +244,7 @@ impl Default for RouterConfig {
             on_data_loss: OnDataLoss::default(),
             on_mismatch: OnMismatch::default(),
             label: None,
+            stated: Stated::default(),
         }
     }
 }
@@ -245,6 +260,25 @@ pub(crate) const MIN_HOLD: Duration = Duration::from_millis(10);
 const MIN_NODE_TIMEOUT: Duration = Duration::from_millis(1);
 
 impl RouterConfig {
+    /// Sets the field `replicas`.
+    #[must_use]
+    pub fn replicas(mut self, replicas: usize) -> Self {
+        (self.replicas, self.stated.replicas) = (replicas, true);
+        self
+    }
+
+    /// Sets the field `key_prefix`.
+    #[must_use]
+    pub fn key_prefix(mut self, key_prefix: impl Into<String>) -> Self {
+        (self.key_prefix, self.stated.key_prefix) = (key_prefix.into(), true);
+        self
+    }
+
+    /// Returns the number of replicas, unless it is only the default.
+    pub(crate) fn stated_replicas(&self) -> Option<usize> {
+        (self.stated.replicas || self.replicas != 1).then_some(self.replicas)
+    }
+
     /// Returns the lower of `max_local_handoffs` and its deprecated alias. If either is out of
     /// range, returns that value instead, so that validation rejects it.
     #[expect(deprecated, reason = "code for 0.1 sets the former name")]
@@ -580,7 +614,6 @@ setters! {
         tls: TlsConfig = tls;
     }
     RouterConfig {
-        replicas: usize = replicas;
         ttl: Duration = ttl;
         max_ttl: Duration = max_ttl;
         view_lease: Duration = view_lease;
@@ -593,7 +626,6 @@ setters! {
         manual_promotion: bool = manual_promotion;
         node_timeout: Duration = Some(node_timeout);
         connect_timeout: Duration = connect_timeout;
-        key_prefix: impl Into<String> = key_prefix.into();
         namespace: impl Into<String> = namespace.into();
         init: Init = init;
         on_data_loss: OnDataLoss = on_data_loss;
@@ -623,23 +655,9 @@ setters! {
 
 #[doc(hidden)]
 impl Config {
-    /// The advice for a configured prefix that is not the cluster's.
-    pub const KEY_PREFIX_REMEDY: &str = "if the cluster's prefix is the wrong one, for example because other lock clients share your keys, follow \"Changing the key prefix\" in the guide's Migration page; otherwise configure the cluster's prefix";
-
-    /// Returns true if the cluster's key prefix replaces the configured one (C12). Earlier releases
-    /// ignored a prefix in a URL, so applying it could move an upgraded service to other keys. An
-    /// empty one is applied anyway: its only purpose is to exclude other lock clients.
+    /// Returns true if the cluster's key prefix applies, because none is configured (C12).
     pub fn adopts_key_prefix(&self) -> bool {
-        self.router.key_prefix == RouterConfig::default().key_prefix
-            || self.has_key_prefix_from_url() && !self.router.key_prefix.is_empty()
-    }
-
-    /// Returns true if a URL parameter has set the key prefix.
-    pub fn has_key_prefix_from_url(&self) -> bool {
-        self.url_settings
-            .as_ref()
-            .and_then(|it| it.text("key_prefix"))
-            == Some(&self.router.key_prefix)
+        !self.router.stated.key_prefix && self.router.key_prefix == DEFAULT_KEY_PREFIX
     }
 
     /// Returns why an empty key prefix does not exclude other lock clients in `topology`, and the

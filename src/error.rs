@@ -227,8 +227,8 @@ pub enum Error {
         causes: Vec<NodeCause>,
     },
     /// A [lazy](crate::Router::connect_lazy) router has not connected yet, or a
-    /// [readiness check](crate::Router::check_ready) has found an outage. Or
-    /// [`Router::ensure_permits`](crate::Router::ensure_permits) or its sibling has timed out.
+    /// [readiness check](crate::Router::check_ready) has found an outage. Or what
+    /// [`Router::ensure_permits`](crate::Router::ensure_permits) or its sibling adds is not in force yet.
     #[error("the router is not ready: {reason}")]
     #[non_exhaustive]
     NotReady {

@@ -1,6 +1,7 @@
 //! This process's leases from attempt to release, the local queues of callers that wait for them,
 //! and the task that keeps them alive.
 
+mod additions;
 pub(crate) mod cancel;
 pub(crate) mod closing;
 pub(crate) mod context;

@@ -338,6 +338,17 @@ mod permits {
     }
 }
 
+/// Mutants of a router's own permit limits.
+mod own_limits {
+    use crate::components::own_limits::{Mutant, SAME_PREFIX, SHORTER_PREFIX, is_caught};
+
+    each_is_caught! { Mutant;
+        with_the_limit_of_a_shorter_prefix: InheritedLimitCounts in SHORTER_PREFIX,
+        with_calls_before_the_addition: PendingIgnored in SHORTER_PREFIX,
+        with_the_higher_limit_of_the_first_process: LossIgnored in SAME_PREFIX,
+    }
+}
+
 /// Mutants of the changes that take no joint phase.
 mod additions {
     use crate::components::additions::{

@@ -2,24 +2,28 @@
 
 use std::fmt::Write;
 
+use crate::redact::redact;
+
 /// Returns `text` for display, truncated with an ellipsis once the output reaches `max` bytes.
 ///
-/// Escapes the characters that a terminal or log would interpret: control characters, escape
-/// sequences and bidirectional marks.
+/// Hides passwords, and escapes invalid UTF-8 and the characters that a terminal or log would
+/// interpret: control characters, escape sequences and bidirectional marks.
 pub fn for_display(text: &[u8], max: usize) -> String {
-    // Each input byte that is shown produces at least one byte of output.
-    let cut = &text[..text.len().min(max.saturating_add(1))];
-    let mut out = String::with_capacity(cut.len());
-    for char in String::from_utf8_lossy(cut).chars() {
-        if out.len() >= max {
-            out.push('…');
-            break;
-        }
-        match char {
-            // Printable ASCII is unchanged, including quotes and backslashes.
-            ' '..='~' => out.push(char),
+    let mut out = String::new();
+    for chunk in text.utf8_chunks() {
+        let valid = redact(chunk.valid());
+        let invalid = chunk.invalid().iter().map(Err);
+        for part in valid.chars().map(Ok).chain(invalid) {
+            if out.len() >= max {
+                return out + "…";
+            }
             // Writing to a `String` does not fail.
-            _ => drop(write!(out, "{}", char.escape_debug())),
+            _ = match part {
+                // Printable ASCII is unchanged, including quotes and backslashes.
+                Ok(char @ ' '..='~') => out.write_char(char),
+                Ok(char) => write!(out, "{}", char.escape_debug()),
+                Err(byte) => write!(out, "\\x{byte:02x}"),
+            };
         }
     }
     out
@@ -49,7 +53,7 @@ mod tests {
             for_display("x\u{202e}y\u{9b}".as_bytes(), 99),
             "x\\u{202e}y\\u{9b}"
         );
-        assert_eq!(for_display(b"\xff!", 99), "\u{fffd}!");
+        assert_eq!(for_display(b"\xff!", 99), "\\xff!");
         for plain in ["web-1:42", "b\u{fc}ro \"7\" o'clock \\o/", ""] {
             assert_eq!(for_display(plain.as_bytes(), 99), plain);
         }

@@ -44,6 +44,7 @@ pub mod membership;
 pub mod node;
 pub mod operation;
 pub mod quorum;
+pub mod redact;
 pub mod time;
 
 /// The former path of [`node::message`].

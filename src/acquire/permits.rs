@@ -19,6 +19,7 @@ use crate::acquire::settings::settings;
 use crate::acquire::wrapper::{self, Call};
 use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
+use crate::cluster::nodes::ViewNodes;
 use crate::error::Error;
 use crate::lease::cancel::unless_lost;
 use crate::lease::guard::Guard;
@@ -74,12 +75,12 @@ impl Permits {
     ///
     /// # Errors
     /// [`Error::Key`]: the name is invalid. [`Error::NoPermits`]: the cluster has no permits
-    /// configured for this semaphore. [`Error::NotReady`]: a lazy router has not connected.
+    /// configured for this semaphore. [`Error::NotReady`]: a lazy router has not connected, or the
+    /// router is still adding the limit.
     pub fn limit(&self) -> Result<u16, Error> {
         let key = self.key.clone()?;
         self.leases.readiness.check()?;
-        let permits = self.leases.nodes().view.permits(&key);
-        permits.ok_or(Error::NoPermits { key })
+        call::limit_of(&self.leases.nodes(), key)
     }
 
     /// Takes a permit, and waits for one if all are in use. Returns a builder that is also
@@ -297,7 +298,23 @@ impl Call for AcquirePermit {
             limits: self.each.limits()?,
         };
         let mut attempts = 0;
-        let won = self.win(&call, &mut attempts).await;
+        let won = loop {
+            match self.win(&call, &mut attempts).await {
+                // The limit can also go missing while the call waits.
+                Err(Error::NotReady { .. }) if clock::now() < call.limits.addition_deadline() => {
+                    let read =
+                        |it: &ViewNodes| it.additions.lock().permits(&it.view, &call.semaphore);
+                    let added = call
+                        .each
+                        .leases
+                        .when_added(call.limits.addition_deadline(), read);
+                    if let Err(error) = Box::pin(added).await {
+                        break Err(error);
+                    }
+                }
+                won => break won,
+            }
+        };
         events::attempts(attempts);
         let guards = won.map_err(|error| call.limits.give_up(attempts, error))?;
         for guard in &guards {

@@ -24,7 +24,15 @@ pub(crate) struct Limits {
     pub(crate) is_single: bool,
 }
 
+/// How long a call that does not wait for other holders waits for its router's vote.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(1);
+
 impl Limits {
+    /// Returns how long the call waits for the permits or shared leases that its router is adding.
+    pub(crate) fn addition_deadline(&self) -> Instant {
+        self.deadline.unwrap_or(self.started + VOTE_TIMEOUT)
+    }
+
     /// Returns when to stop waiting for nodes, unless the node timeout comes first.
     pub(crate) fn answer_by(&self) -> Option<Instant> {
         let min = self.started + MIN_ATTEMPT_TIMEOUT;

@@ -6,7 +6,9 @@ use tokio::sync::MutexGuard;
 
 use crate::acquire::Acquire;
 use crate::acquire::call::AcquireCall;
+use crate::acquire::retry::Limits;
 use crate::clock;
+use crate::cluster::nodes::ViewNodes;
 use crate::error::Error;
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::local_queue::Expires;
@@ -52,19 +54,28 @@ impl Acquire {
         rare.is_shared && rare.previous_token.is_none()
     }
 
-    /// Fails unless the cluster's view allows shared leases (W7).
-    pub(super) fn check_shared(&self, key: &Key) -> Result<(), Error> {
-        if self.leases.nodes().view.has_shared_leases() {
-            Ok(())
-        } else {
-            Err(Error::NotShared { key: key.clone() })
+    /// Fails unless the cluster's view allows shared leases (W7). Waits while the router adds them.
+    pub(super) async fn check_shared(&self, key: &Key, limits: &Limits) -> Result<(), Error> {
+        if self
+            .leases
+            .membership
+            .read(|it| it.view.has_shared_leases())
+        {
+            return Ok(());
         }
+        let read = |it: &ViewNodes| it.additions.lock().has_shared_leases(&it.view);
+        let added = Box::pin(self.leases.when_added(limits.addition_deadline(), read)).await;
+        let is_on = added.map_err(|error| limits.give_up(1, error))?;
+        is_on
+            .then_some(())
+            .ok_or_else(|| Error::NotShared { key: key.clone() })
     }
 
     /// Runs a reader's call: joins a lease of this process, or acquires one that others can join.
     pub(super) async fn read(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
         let acquire_call = self.acquire_call()?;
-        self.check_shared(acquire_call.key)?;
+        self.check_shared(acquire_call.key, &acquire_call.limits)
+            .await?;
         let place = self.leases.shared_keys.get_or_insert(acquire_call.key);
         if let Some(guard) = acquire_call.join_readers(&place, metrics) {
             return Ok(guard);

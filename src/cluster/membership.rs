@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::cluster::registry::NodeRegistry;
-use crate::proto::membership::additions::{Addition, Additions};
-use crate::proto::membership::decision::Knowledge;
+use crate::proto::membership::additions::Addition;
+use crate::proto::membership::decision::{Knowledge, Source};
 use crate::proto::membership::view::View;
 use crate::runtime::fork::ProcessOrigin;
 use crate::runtime::helper::without_blocking;
@@ -27,14 +27,12 @@ pub(crate) struct Membership {
     known: ArcSwap<Knowledge>,
     /// Read by every call on every thread. `ArcSwap` keeps readers from contending on a cache line.
     current: ArcSwap<ViewNodes>,
-    /// Held while the view is switched.
+    /// Held while the view is switched, or an addition is recorded in it.
     switching: Mutex<()>,
     counters: Arc<Counters>,
     /// Called after each switch to a newer view.
     on_change: Box<dyn Fn() + Send + Sync>,
     reconciler: Mutex<Option<AbortHandle>>,
-    /// What the program has asked the cluster to have.
-    additions: Mutex<Additions>,
     origin: ProcessOrigin,
 }
 
@@ -57,14 +55,16 @@ impl Membership {
             counters,
             on_change: Box::new(on_change),
             reconciler: Mutex::default(),
-            additions: Mutex::default(),
             origin: ProcessOrigin::current(),
         })
     }
 
     /// Installs the view that the connect has found.
-    pub(crate) fn set_connected(&self, nodes: ViewNodes, known: Knowledge) {
-        let view = &nodes.view;
+    pub(crate) fn set_connected(&self, mut nodes: ViewNodes, known: Knowledge) {
+        let (view, _switching) = (&nodes.view, self.switching.lock());
+        let additions = nodes.additions.get_mut();
+        additions.clone_from(&self.current.load().additions.lock());
+        additions.on_connect(&known.configured, view);
         self.counters.meter.moved(view.id(), view.next().is_some());
         self.known.store(Arc::new(known));
         self.current.store(Arc::new(nodes));
@@ -93,14 +93,30 @@ impl Membership {
         self.read(|nodes| nodes.view.max_ttl())
     }
 
-    /// Makes the reconciler propose `addition` if the cluster lacks it. `view` is the current view.
-    pub(crate) fn want(&self, addition: Addition, view: &View) {
-        self.additions.lock().insert(addition, view);
+    /// Makes the reconciler propose `addition` if the cluster lacks it. Returns false if the router
+    /// already needed it.
+    pub(crate) fn want(&self, addition: Addition) -> bool {
+        let (_switching, nodes) = (self.switching.lock(), self.current.load());
+        let mut additions = nodes.additions.lock();
+        let is_new = additions.insert(addition);
+        // Before the connect, the view is only the configured one.
+        if !nodes.handles().is_empty() {
+            additions.settle(&nodes.view);
+        }
+        is_new
     }
 
-    /// Returns the successor of `view` with the wanted additions, if it lacks any.
+    /// Returns the successor of `view` with the wanted additions, if it lacks any. `view` is the current
+    /// view or a later one.
     pub(crate) fn with_additions(&self, view: &View) -> Option<View> {
-        self.additions.lock().next_view(view)
+        let nodes = self.current();
+        let additions = nodes.additions.lock().followed_by(&nodes.view, view);
+        additions.next_view(view)
+    }
+
+    /// Returns true if the router refuses a cluster that differs from its configuration.
+    pub(crate) fn refuses_mismatch(&self) -> bool {
+        self.known.load().source == Source::StrictFile
     }
 
     /// Takes ownership of the reconciler task, in order to abort it on drop.
@@ -115,7 +131,6 @@ impl Membership {
         if nodes.view.id().epoch >= view.id().epoch {
             return;
         }
-        self.additions.lock().on_view(&view);
         without_blocking(|| {
             events::moved(nodes.view.id(), view.id(), view.next().is_some());
             events::failover(&nodes.view, &view);

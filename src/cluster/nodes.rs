@@ -16,6 +16,7 @@ use crate::node::{Node, ReplyTimeout, ReplyTo, Sink};
 use crate::proto::confirmation::{Confirmations, Probe};
 use crate::proto::lease::{Key, Ttl};
 use crate::proto::lease_record::position::ViewHandle;
+use crate::proto::membership::additions::Additions;
 use crate::proto::membership::failover::{Move, may_fail_over};
 use crate::proto::membership::member_check::ExpectedMember;
 use crate::proto::membership::view::View;
@@ -74,6 +75,8 @@ pub(crate) struct ViewNodes {
     refusing: Mutex<Vec<(NodeIndex, NodeError)>>,
     /// A node of the next topology that refuses this router's user.
     pub(crate) locked_out_by: OnceLock<NodeCause>,
+    /// What the program needs the cluster to have, and what this view lacks of that.
+    pub(crate) additions: Mutex<Additions>,
     /// The nodes of the next view, once there is one.
     next: OnceLock<Arc<Self>>,
     /// Wakes the waiters of all keys under this view when there is a next view.
@@ -111,6 +114,7 @@ impl ViewNodes {
             moves: Mutex::default(),
             refusing: Mutex::default(),
             locked_out_by: OnceLock::new(),
+            additions: Mutex::default(),
             next: OnceLock::new(),
             view_changed: Notify::new(),
             refresh,
@@ -135,7 +139,9 @@ impl ViewNodes {
         );
         debug_assert_eq!(handles.len(), view.len());
         let next = self.next.get_or_init(|| {
+            let additions = self.additions.lock().followed_by(&self.view, &view).into();
             let next = Self::new(view, handles, Arc::clone(&self.refresh));
+            let next = Self { additions, ..next };
             Arc::new(next.with_node_timeout(self.node_timeout))
         });
         Arc::clone(next)

@@ -29,9 +29,6 @@ pub(crate) struct NodeRegistry {
 struct Contents {
     config: Config,
     known: BTreeMap<String, KnownNode>,
-    /// The key prefix that a view may record. With a default or adopted prefix that is the router's
-    /// own, and otherwise the first one that the router finds.
-    cluster_prefix: Option<String>,
     /// The entries that got a member's name by their address alone. Their credentials are untested.
     matched_by_address: BTreeSet<String>,
 }
@@ -55,13 +52,9 @@ impl Contents {
 
     /// Rejects a cluster that was recreated with a different key prefix by a process unaware of the
     /// old one. That process and this router would not exclude each other (C12).
-    fn check_key_prefix(&mut self, view: &View) -> Result<(), ConfigError> {
-        let Some(served) = view.topology().key_prefix() else {
-            return Ok(());
-        };
+    fn check_key_prefix(&self, view: &View) -> Result<(), ConfigError> {
         let own = &self.config.router.key_prefix;
-        let first = self.cluster_prefix.get_or_insert_with(|| served.into());
-        if served == first || served == encode_key_prefix(own) {
+        if (view.topology().key_prefix()).is_none_or(|it| it == encode_key_prefix(own)) {
             return Ok(());
         }
         Err(ConfigError::Setting {
@@ -113,14 +106,9 @@ impl NodeRegistry {
                 nodes.insert(node.name.clone(), known);
             }
         }
-        let prefix = &config.router.key_prefix;
-
         let contents = Mutex::new(Contents {
             config: config.clone(),
             known: nodes,
-            cluster_prefix: config
-                .adopts_key_prefix()
-                .then(|| encode_key_prefix(prefix)),
             matched_by_address: BTreeSet::new(),
         });
         Ok(Self { contents, executor })
@@ -169,7 +157,6 @@ impl NodeRegistry {
     /// Replaces the configured nodes with nodes that use `prefix`.
     pub(crate) fn set_key_prefix(&self, prefix: &str) -> Result<(), ConfigError> {
         let mut contents = self.contents.lock();
-        contents.cluster_prefix = Some(encode_key_prefix(prefix));
         let Contents { config, known, .. } = &mut *contents;
         config.router.key_prefix = prefix.into();
         config.check()?;

@@ -3,21 +3,19 @@
 use crate::config::url_settings::UrlSettings;
 use crate::config::{Config, ConfigError, NodeConfig, expand_variables};
 
-/// The quote characters that are stripped from a URL.
-const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
-
 /// A value that [`Router::connect`](crate::Router::connect) accepts: a [`Config`], node URLs in one
 /// string or several, or a `&redis::Client`.
 ///
 /// For an existing cluster the URLs are only seeds, and the nodes keep their names and settings.
 /// Empty servers become a new cluster, and are named after their addresses.
 /// So list **all** nodes, or set [`Init::Never`](crate::Init::Never) on the resulting [`Config`]: a
-/// server that restarted empty has no record that it belongs to a larger cluster.
+/// server that restarted empty has no record that it belongs to a larger cluster. Otherwise a list
+/// without a majority of the nodes is refused.
 ///
-/// The query of any URL in the list can set `init`, `replicas`, `failover`, `shared_leases`,
-/// `key_prefix`, `on_data_loss` and the times of
-/// [`RouterConfig`](crate::RouterConfig), as in `redis://127.0.0.1?key_prefix=&ttl=5s`. Where
-/// an existing cluster has another value, the router keeps the cluster's and warns.
+/// The query of any URL in the list can set `init`, `replicas`, `failover`, `manual_promotion`,
+/// `shared_leases`, `key_prefix`, `on_data_loss` and the times of
+/// [`RouterConfig`](crate::RouterConfig), as in `redis://127.0.0.1?key_prefix=&ttl=5s`. They mean the
+/// same as in a file. `durable=true` applies only to the server of its own URL.
 pub trait IntoConfig {
     /// Converts the value into a configuration.
     ///
@@ -81,12 +79,12 @@ impl Config {
                 node: format!("{} of {named_by}", index + 1),
                 problem,
             };
-            let url = settings.take_from(&url).map_err(invalid)?;
-
+            let (url, is_durable) = settings.take_from(&url).map_err(invalid)?;
             let name = name(&url).map_err(invalid)?;
-            config.nodes.push(NodeConfig::new(name, url));
+            (config.nodes).push(NodeConfig::new(name, url).durable(is_durable));
         }
-        settings.apply_to(&mut config);
+        config.router = settings.router();
+        config.url_settings = Some(settings);
         #[cfg(feature = "redis")]
         check_tls_parameters(&config.nodes)?;
         Ok(config)
@@ -103,12 +101,12 @@ impl Config {
 /// apply to the others, whose passwords would be sent unencrypted.
 #[cfg(feature = "redis")]
 fn check_tls_parameters(nodes: &[NodeConfig]) -> Result<(), ConfigError> {
-    use super::node_url::{NodeUrl, asks_for_tls};
-
     let url = |node: &NodeConfig| expand_variables(&node.url).unwrap_or_default();
-    let is_plain =
-        |node: &&NodeConfig| NodeUrl::parse(&url(node)).is_ok_and(|it| it.is_unencrypted());
-    let relies_on_parameter = |url: String| asks_for_tls(&url) && !url.starts_with("rediss");
+    let is_tls = |url: &str| super::node_url::NodeUrl::parse(url).ok()?.is_tls();
+    let is_plain = |node: &&NodeConfig| is_tls(&url(node)) == Some(false);
+    let relies_on_parameter = |url: String| {
+        is_tls(&url) == Some(true) && !["rediss", "valkeys"].iter().any(|it| url.starts_with(it))
+    };
     let problem = "lacks the TLS parameter of another url in the list: instead write rediss:// for each server that uses TLS";
     match nodes.iter().find(is_plain) {
         Some(plain) if nodes.iter().map(url).any(relies_on_parameter) => Err(ConfigError::Url {
@@ -132,32 +130,21 @@ fn name(url: &str) -> Result<String, String> {
     name.ok_or_else(|| "has no scheme".into())
 }
 
-/// Splits a list of URLs at commas, semicolons and whitespace. A part without a scheme belongs to
-/// the previous URL, because URLs can contain separators, as Sentinel and Redis Cluster URLs do.
+/// Splits a list of URLs at commas and whitespace. A part without a scheme belongs to the previous
+/// URL, as the further hosts of a Sentinel or Redis Cluster URL do.
 fn split(urls: &str) -> Vec<String> {
-    let is_separator = |char: char| char.is_whitespace() || matches!(char, ',' | ';');
+    let is_separator = |char: char| char.is_whitespace() || char == ',';
     let mut split: Vec<String> = Vec::new();
-    let mut rest = urls.trim_start_matches(is_separator);
-    let mut between = "";
-    while !rest.is_empty() {
-        let (part, tail) = rest.split_at(rest.find(is_separator).unwrap_or(rest.len()));
+    for part in urls.split_inclusive(is_separator) {
         match split.last_mut() {
-            Some(last) if last.contains("://") && !part.contains("://") => {
-                *last += between.trim().get(..1).unwrap_or(between);
-                *last += part;
-            }
+            // A space after a comma is not a part of the URL.
+            Some(last) if last.ends_with(',') && part.trim().is_empty() => {}
+            Some(last) if last.contains("://") && !part.contains("://") => *last += part,
             _ => split.push(part.into()),
         }
-        rest = tail.trim_start_matches(is_separator);
-        between = &tail[..tail.len() - rest.len()];
     }
-    // Some `.env` parsers leave the quotes in place.
-    let bare = |url: String| url.trim_matches(QUOTES).to_owned();
-    split
-        .into_iter()
-        .map(bare)
-        .filter(|url| !url.is_empty())
-        .collect()
+    let urls = split.iter().map(|url| url.trim_matches(is_separator));
+    urls.filter(|url| !url.is_empty()).map(Into::into).collect()
 }
 
 #[cfg(test)]
@@ -165,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_may_be_written_in_any_way() {
+    fn a_list_is_split_at_commas_and_whitespace() {
         let urls = [
             "redis://a:1",
             "redis+sentinel://b:1,c:2/main",
@@ -175,19 +162,15 @@ mod tests {
             urls.join(","),
             urls.join(", "),
             urls.join(" "),
-            urls.join(";"),
+            urls.join(",").replace("b:1,", "b:1, "),
             urls.join("\r\n") + "\n",
             format!(" {},", urls.join(" , ")),
-            format!("\"{}\"", urls.join(",")),
-            format!("'{}'\n", urls.join(" ")),
-            format!("\u{201c}{}\u{201d}", urls.join(",")),
-            format!("\"{}\"", urls.join("\", \"")),
         ] {
             assert_eq!(split(&list), urls, "{list}");
         }
         assert_eq!(split("a:1 b:2,c:3"), ["a:1", "b:2", "c:3"]);
         assert_eq!(split("unix:///a b/c d"), ["unix:///a b/c d"]);
-        assert_eq!(split(" ,\n\"\""), [""; 0]);
+        assert_eq!(split(" ,\n"), [""; 0]);
     }
 
     #[cfg(feature = "redis")]

@@ -21,7 +21,8 @@ impl Config {
     /// Returns a configuration for the node `name` at `address`, ignoring any configured address.
     ///
     /// Credentials in `address` are kept. Otherwise a configured node uses its own credentials, and
-    /// any other node uses those of the first configured node that has any.
+    /// any other node uses those of the first configured node that has any. Those of a TLS entry
+    /// are never used for a plain TCP address.
     ///
     /// Environment variables are expanded when credentials are copied. If the source URL refers to
     /// an unset variable, that URL is returned instead of `address`. Connecting then reports the
@@ -144,7 +145,7 @@ impl CredentialsFile {
         } else {
             config.named(&self.node.name)
         };
-        entry.cloned()
+        entry.cloned().filter(|it| !would_expose(it, &self.node))
     }
 }
 
@@ -170,6 +171,13 @@ fn at_address_of(node: &NodeConfig) -> impl Fn(&NodeConfig) -> bool {
     }
 }
 
+/// Returns true if `entry` has its credentials for TLS, and `node` would be sent them without it.
+#[cfg(feature = "redis")]
+fn would_expose(entry: &NodeConfig, node: &NodeConfig) -> bool {
+    let is_tls = |node| parsed(node)?.is_tls();
+    (is_tls(entry), is_tls(node)) == (Some(true), Some(false))
+}
+
 /// Copies the credentials of `by` to `node`. Returns true if `by` had any, or if the URL of `node`
 /// already contains credentials.
 #[cfg(feature = "redis")]
@@ -177,6 +185,9 @@ fn copy_credentials(node: &mut NodeConfig, by: &NodeConfig) -> bool {
     let place = parsed(node);
     if place.as_ref().is_some_and(|place| place.login.is_some()) {
         return true;
+    }
+    if would_expose(by, node) {
+        return false;
     }
     (node.username, node.password) = (by.username.clone(), by.password.clone());
     let has_options = node.username.is_some() || node.password.is_some();
@@ -260,6 +271,41 @@ mod tests {
                 "{address}"
             );
         }
+    }
+
+    #[cfg(feature = "tls-no-provider")]
+    #[test]
+    fn credentials_for_tls_are_not_used_without_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut text = "[[node]]\nname = 'a'\nurl = 'rediss://me:pw@a'\n\
+            [[node]]\nname = 'b'\nurl = 'redis://b?ssl=true'\npassword_file = '/b'\n"
+            .to_owned();
+        std::fs::write(&file, &text).unwrap();
+        let config = Config::load(file.path()).unwrap();
+        for address in [
+            "redis://x",
+            "redis+sentinel://x/m",
+            "redis+cluster://x?tag=t",
+        ] {
+            for name in ["a", "b", "c"] {
+                assert_eq!(
+                    config.reach_at(name, address),
+                    NodeConfig::new(name, address)
+                );
+            }
+        }
+        assert_eq!(
+            config.reach_at("c", "rediss://x").url,
+            "rediss://me:pw@x:6379"
+        );
+        text += "[[node]]\nname = 'c'\nurl = 'rediss://:new@x'\n";
+        std::fs::write(&file, text).unwrap();
+        let reloaded = |url| {
+            config
+                .credentials_file(&NodeConfig::new("c", url))?
+                .reload()
+        };
+        assert!(reloaded("redis://x").is_none() && reloaded("rediss://x").is_some());
     }
 
     #[test]

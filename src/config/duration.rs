@@ -8,53 +8,18 @@ use serde::{Deserializer, Serializer};
 
 /// Parses a duration.
 ///
-/// Ambiguous input is rejected: a nonzero number without a unit, two numbers with no unit between
-/// them, and uppercase units (`M` would mean months).
-///
 /// # Errors
-/// Returns a message that suggests a correction.
+/// Returns a message that shows the accepted form.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let text = text.trim();
-    if text.bytes().all(|byte| byte == b'0') && !text.is_empty() {
-        return Ok(Duration::ZERO);
-    }
-    if !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
-        return Err(format!(
-            "{text} has no unit: write \"{text}s\" for seconds, \"{text}ms\" for milliseconds"
-        ));
-    }
-    let small = text.to_lowercase();
-    let (read, again) = (
-        humantime::parse_duration(text),
-        humantime::parse_duration(&small),
-    );
-    if small != text && again.is_ok() {
-        return Err(match read {
-            Ok(_) => format!(
-                "{text:?} could mean months: write {small:?}, where m or min stands for minutes"
-            ),
-            Err(_) => format!("{text:?} has an uppercase unit: write {small:?}"),
+    // humantime reads "5M" as months, and "1 30s" as 130 seconds.
+    let mut pairs = text.split_whitespace().zip(text.split_whitespace().skip(1));
+    let is_clear = !text.contains('M')
+        && !pairs.any(|(one, next)| {
+            one.ends_with(char::is_numeric) && next.starts_with(char::is_numeric)
         });
-    }
-    match read {
-        Ok(_) if has_adjacent_numbers(text) => Err(format!(
-            "{text:?} has two numbers in a row: write each number with its unit, \"1m 30s\""
-        )),
-        Ok(duration) => Ok(duration),
-        Err(_) => Err(format!(
-            "{text:?} is not a duration: write \"10s\", \"250ms\" or \"1h 30m\""
-        )),
-    }
-}
-
-/// Returns true if two numbers follow each other without a unit. A space is allowed as a thousands
-/// separator.
-fn has_adjacent_numbers(text: &str) -> bool {
-    let digits = |word: &str| word.bytes().take_while(u8::is_ascii_digit).count();
-    let words: Vec<&str> = text.split_whitespace().collect();
-    words.windows(2).any(|pair| {
-        let is_number = pair[0].ends_with(|end: char| end.is_ascii_digit());
-        is_number && !matches!(digits(pair[1]), 0 | 3)
+    let parsed = humantime::parse_duration(text).ok().filter(|_| is_clear);
+    parsed.ok_or_else(|| {
+        format!("{text:?} is not a duration: write each number with a lowercase unit, as in \"10s\", \"250ms\" or \"1h 30m\"")
     })
 }
 
@@ -66,7 +31,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duratio
     input.deserialize_any(DurationVisitor)
 }
 
-/// A visitor for duration strings. It also takes bare numbers, in order to suggest a unit.
+/// A visitor for duration strings. It also takes integers, because 0 needs no unit.
 struct DurationVisitor;
 
 impl Visitor<'_> for DurationVisitor {
@@ -85,10 +50,6 @@ impl Visitor<'_> for DurationVisitor {
     }
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<Duration, E> {
-        self.visit_str(&number.to_string())
-    }
-
-    fn visit_f64<E: Error>(self, number: f64) -> Result<Duration, E> {
         self.visit_str(&number.to_string())
     }
 }
@@ -130,7 +91,6 @@ mod tests {
             ("1h 30m", 5_400_000),
             ("1h30min", 5_400_000),
             ("1.5s", 1_500),
-            ("1 000ms", 1_000),
             ("2 days", 172_800_000),
             ("1month", 2_630_016_000),
             ("0", 0),
@@ -143,25 +103,12 @@ mod tests {
 
     #[test]
     fn an_ambiguous_duration_is_refused() {
-        for (text, advice) in [
-            ("5M", "months: write \"5m\""),
-            ("1h 5M", "write \"1h 5m\""),
-            ("30", "\"30s\" for seconds, \"30ms\""),
-            ("1.5", "\"1.5s\""),
-            ("10S", "write \"10s\""),
-            ("10 MS", "write \"10 ms\""),
-            ("5Min", "write \"5min\""),
-            ("1 30s", "\"1m 30s\""),
-            ("1m 30", "not a duration"),
-            ("1,5s", "not a duration"),
-            ("1:30", "not a duration"),
-            ("PT30S", "not a duration"),
-            ("-5s", "not a duration"),
-            ("ten", "\"10s\""),
-            ("", "\"10s\""),
+        for text in [
+            "5M", "1h 5M", "30", "1.5", "10S", "10 MS", "5Min", "1 30s", "1m 30", "1,5s", "1:30",
+            "PT30S", "-5s", "ten", "",
         ] {
             let problem = parse_duration(text).unwrap_err();
-            assert!(problem.contains(advice), "{text}: {problem}");
+            assert!(problem.contains("\"10s\""), "{text}: {problem}");
         }
     }
 
@@ -170,14 +117,9 @@ mod tests {
         let read = |json: &str| deserialize(&mut serde_json::Deserializer::from_str(json));
         assert_eq!(read("0").unwrap(), Duration::ZERO);
         assert_eq!(read("\"3s\"").unwrap(), Duration::from_secs(3));
-        for (json, advice) in [
-            ("30", "\"30s\""),
-            ("1.5", "\"1.5s\""),
-            ("-1", "\"10s\""),
-            ("true", "\"10s\""),
-        ] {
+        for json in ["30", "1.5", "-1", "true"] {
             let problem = read(json).unwrap_err().to_string();
-            assert!(problem.contains(advice), "{json}: {problem}");
+            assert!(problem.contains("\"10s\""), "{json}: {problem}");
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Expands environment variables in node URLs.
 
-use std::fmt::Write;
-use std::net::Ipv6Addr;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+/// The characters to escape in a variable that supplies `user:password`.
+const IN_LOGIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b':');
 
 /// Replaces every `${NAME}` in a node's url by the value of that environment variable.
 pub(crate) fn expand_variables(url: &str) -> Result<String, String> {
@@ -33,71 +35,32 @@ pub(crate) fn substitute(
         let value = value.trim_end_matches(['\r', '\n']);
         out.push_str(before);
         let at = url.len() - rest.len() + before.len();
-        match Part::at(url, at) {
-            Part::Login { is_whole } => escape(&mut out, value, is_whole),
-            Part::Field => escape(&mut out, value, false),
-            Part::Other if is_bare_ipv6(value) && !out.ends_with('[') => {
-                let _ = write!(out, "[{value}]");
-            }
-            Part::Other => out.push_str(value),
+        match escaped_at(url, at) {
+            Some(escaped) => out.extend(utf8_percent_encode(value, escaped)),
+            None => out.push_str(value),
         }
         rest = tail;
     }
     Ok(out + rest)
 }
 
-/// The URL component in which a variable appears.
-enum Part {
-    /// The credentials before the `@`. If they contain no `:`, one variable may supply
-    /// `user:password`.
-    Login {
-        is_whole: bool,
-    },
-    /// The value of a query parameter.
-    Field,
-    Other,
-}
-
-impl Part {
-    fn at(url: &str, at: usize) -> Self {
-        let start = url.find("://").map_or(url.len(), |mark| mark + 3);
-        let (rest, Some(at)) = (&url[start..], at.checked_sub(start)) else {
-            return Self::Other;
-        };
-        let (place, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
-        if let Some(at) = at.checked_sub(place.len()) {
-            let field = query[..at].rsplit(['?', '&']).next();
-            return if field.is_some_and(|field| field.contains('=')) {
-                Self::Field
-            } else {
-                Self::Other
-            };
-        }
-        let authority = place.split('/').next().unwrap_or_default();
-        match authority.rsplit_once('@') {
-            Some((login, _)) if at < login.len() => Self::Login {
-                is_whole: !login.contains(':'),
-            },
-            _ => Self::Other,
-        }
+/// Returns the characters to escape in the variable `at` this position, if it is in the credentials or
+/// in the value of a parameter.
+fn escaped_at(url: &str, at: usize) -> Option<&'static AsciiSet> {
+    let start = url.find("://")? + 3;
+    let (rest, at) = (&url[start..], at.checked_sub(start)?);
+    let (place, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
+    if let Some(at) = at.checked_sub(place.len()) {
+        let field = query[..at].rsplit(['?', '&']).next()?;
+        return field.contains('=').then_some(NON_ALPHANUMERIC);
     }
-}
-
-/// Appends `value` percent-encoded. Colons are kept if `has_colon` is true.
-fn escape(out: &mut String, value: &str, has_colon: bool) {
-    for byte in value.bytes() {
-        match byte {
-            b':' if has_colon => out.push(':'),
-            byte if byte.is_ascii_alphanumeric() => out.push(byte.into()),
-            byte => drop(write!(out, "%{byte:02X}")),
-        }
-    }
-}
-
-/// Returns true if `value` is an IPv6 address without the brackets that a URL requires.
-fn is_bare_ipv6(value: &str) -> bool {
-    let address = value.split('%').next().unwrap_or_default();
-    address.parse::<Ipv6Addr>().is_ok()
+    let (login, _) = place.split('/').next()?.rsplit_once('@')?;
+    let escaped = if login.contains(':') {
+        NON_ALPHANUMERIC
+    } else {
+        IN_LOGIN
+    };
+    (at < login.len()).then_some(escaped)
 }
 
 #[cfg(test)]
@@ -125,9 +88,7 @@ mod tests {
                 "10.0.0.1",
                 "redis://me@10.0.0.1:7001",
             ),
-            ("redis://${X}:7001", "fd00::1", "redis://[fd00::1]:7001"),
             ("redis://[${X}]:7001", "fd00::1", "redis://[fd00::1]:7001"),
-            ("redis://${X}", "fe80::7%eth0", "redis://[fe80::7%eth0]"),
             ("${X}/3", "redis://h", "redis://h/3"),
             ("a?${X}://${X}@h", "/", "a?/://%2F@h"),
             ("unix://${X}", "/run/r.sock?db=2", "unix:///run/r.sock?db=2"),

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use super::source_text::append_source;
 use crate::proto::lease::TtlError;
+use crate::proto::membership::decision::UnsafeSetup;
 use crate::proto::membership::topology::TopologyError;
+use crate::proto::redact::redact;
 
 /// An invalid or unreadable configuration. As with [`Error`](crate::Error), `{:#}` prints the
 /// source on the same line.
@@ -48,15 +50,31 @@ pub enum ConfigError {
         /// The requirement that the value must meet.
         remedy: &'static str,
     },
+    /// With this configuration, a key could get two holders in the cluster that was found or would
+    /// be created.
+    #[error("{problem}: {remedy}")]
+    #[non_exhaustive]
+    Conflict {
+        /// The setting, and what it would cause.
+        problem: String,
+        /// The corrected setting.
+        remedy: String,
+    },
     /// A node's URL is invalid. The URL itself is not shown: it may contain a
     /// password.
-    #[error("node {node}: its url {problem}")]
+    #[error("node {}: its url {problem}", redact(node))]
     Url {
         /// The node's name.
         node: String,
         /// The problem, and what to write instead.
         problem: String,
     },
+}
+
+impl From<UnsafeSetup> for ConfigError {
+    fn from(UnsafeSetup { problem, remedy }: UnsafeSetup) -> Self {
+        Self::Conflict { problem, remedy }
+    }
 }
 
 /// Prints the message and its source, because a `main` that returns an error shows this form.
@@ -67,7 +85,7 @@ impl fmt::Debug for ConfigError {
 }
 
 fn unread(path: &Path, error: &Arc<std::io::Error>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    write!(f, "cannot read {}", path.display())?;
+    write!(f, "cannot read {}", redact(&path.to_string_lossy()))?;
     append_source(f, error)
 }
 

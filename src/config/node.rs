@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::config::Password;
-use crate::config::shown_url::without_passwords;
+use crate::proto::redact::{redact, redact_url};
 
 /// The configuration of one node: a `[[node]]` section.
 ///
@@ -92,8 +92,8 @@ impl fmt::Debug for NodeConfig {
             durable,
         } = self;
         f.debug_struct("NodeConfig")
-            .field("name", name)
-            .field("url", &without_passwords(url))
+            .field("name", &redact(name))
+            .field("url", &redact_url(url))
             .field("username", username)
             .field("password", password)
             .field("weight", weight)
@@ -110,5 +110,5 @@ fn one() -> u32 {
 }
 
 fn shown<S: Serializer>(url: &str, out: S) -> Result<S::Ok, S::Error> {
-    out.serialize_str(&without_passwords(url))
+    out.serialize_str(&redact_url(url))
 }

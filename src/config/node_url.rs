@@ -5,7 +5,7 @@
 //! `redis+cluster://`. Formatting and parsing round-trip, with or without credentials.
 
 mod authority;
-mod query;
+mod fields;
 mod socket;
 
 use std::fmt;
@@ -13,9 +13,10 @@ use std::path::PathBuf;
 
 pub(crate) use self::authority::{Endpoint, Login};
 use self::authority::{decoded, endpoint, login, split_login};
-use self::query::{Fields, check_database, check_protocol, is_word};
-pub(crate) use self::query::{asks_for_tls, ignored_fields, may_concern_safety};
+pub(crate) use self::fields::ignored_fields;
+use self::fields::{Fields, is_word};
 use self::socket::{printed, socket_path};
+use super::query;
 
 /// The default port of a server.
 const PORT: u16 = 6379;
@@ -30,9 +31,9 @@ pub(crate) const MAX_LOCATORS: usize = 9;
 /// The maximum length of a hash tag, which is part of every Redis key.
 const MAX_TAG: usize = 32;
 
-const HELP: &str = "write redis://[user:password@]host[:port][/db], rediss://…, unix:///path[?user=…&pass=…&db=…], redis+sentinel://…, redis+cluster://… or memory://";
-const CLUSTER_HELP: &str = "write redis+cluster://[user:password@]host[:port],…[/db]?tag=NAME";
-const SENTINEL_HELP: &str = "write redis+sentinel://[user:password@]host[:port],…/service[/db][?sentinel_user=…&sentinel_password=…]";
+const HELP: &str = "write redis://[user:PASSWORD@]host[:port][/db], rediss://…, unix:///path[?user=…&db=…&pass=PASSWORD], redis+sentinel://…, redis+cluster://… or memory://";
+const CLUSTER_HELP: &str = "write redis+cluster://[user:PASSWORD@]host[:port],…[/db]?tag=NAME";
+const SENTINEL_HELP: &str = "write redis+sentinel://[user:PASSWORD@]host[:port],…/service[/db][?sentinel_user=…&sentinel_password=PASSWORD]";
 
 const UNESCAPED: &str = "has a / or a ? in its user or password: write %2F or %3F, or take the password from a variable, redis://user:${NAME}@host";
 
@@ -72,6 +73,7 @@ pub(crate) enum ServerLocation {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Server,
+    Socket,
     Service,
     Slot,
 }
@@ -83,7 +85,7 @@ impl NodeUrl {
     /// Returns a phrase that completes the sentence "its url …". The phrase does not quote the URL,
     /// which may contain a password.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let text = unquoted(text);
+        let text = text.trim_ascii();
         let (scheme, rest) = match text.split_once("://") {
             Some((scheme, rest)) => (&*scheme.to_ascii_lowercase(), rest),
             None => return Err(no_scheme(text)),
@@ -91,20 +93,15 @@ impl NodeUrl {
         let (base, kind) = match scheme.split_once('+') {
             Some((base, "sentinel")) => (base, Kind::Service),
             Some((base, "cluster")) => (base, Kind::Slot),
+            Some(("redis" | "valkey", "unix")) => ("redis", Kind::Socket),
+            _ if scheme == "unix" => ("redis", Kind::Socket),
             _ => (scheme, Kind::Server),
         };
-        let is_tls = match base {
-            "redis" | "valkey" => Some(asks_for_tls(rest)),
-            "rediss" | "valkeys" => Some(true),
-            "unix" | "redis+unix" | "valkey+unix" if kind == Kind::Server => None,
+        let has_tls_scheme = match base {
+            "redis" | "valkey" => false,
+            "rediss" | "valkeys" => true,
             _ => return Err(unknown_scheme(scheme)),
         };
-        if is_tls == Some(true) && !cfg!(feature = "tls-no-provider") {
-            return Err("needs the feature `tls`".into());
-        }
-        if is_tls.is_none() && asks_for_tls(rest) {
-            return Err("asks for TLS on a Unix socket: remove that parameter".into());
-        }
         if rest.ends_with("#insecure") {
             return Err("has #insecure, but ringlock always verifies certificates: set tls.ca to the server's CA certificate".into());
         }
@@ -116,38 +113,52 @@ impl NodeUrl {
         if rest.chars().any(char::is_control) {
             return Err("has a control character: percent-encode it, for example as %0A".into());
         }
-        let url = match (is_tls, kind) {
-            (None, _) => Self::socket(rest),
-            (Some(is_tls), Kind::Server) => Self::host(rest, is_tls),
-            (Some(is_tls), Kind::Service) => Self::service(rest, is_tls),
-            (Some(is_tls), Kind::Slot) => Self::slot(rest, is_tls),
-        }?;
-        check_database(rest, url.database)?;
-        Ok(url)
-    }
-
-    fn host(rest: &str, is_tls: bool) -> Result<Self, String> {
-        let [authority, path, query] = parts(rest)?;
-        if query.contains('@') {
+        let (place, parameters) = query::split(rest)?;
+        if place.contains("://") {
+            return Err(
+                "is followed by another: a node has one url, and a list has commas between them"
+                    .into(),
+            );
+        }
+        let ends_login = |(name, value): &(&str, &str)| {
+            name.contains('@') || kind == Kind::Server && value.contains('@')
+        };
+        if parameters.iter().any(ends_login) {
             return Err(UNESCAPED.into());
         }
-        let (own, host) = split_login(authority);
+        let (known, help): (&[&str], _) = match kind {
+            Kind::Server => (&[], HELP),
+            Kind::Socket => (&["user", "pass", "db"], HELP),
+            Kind::Service => (&["sentinel_user", "sentinel_password"], SENTINEL_HELP),
+            Kind::Slot => (&["tag"], CLUSTER_HELP),
+        };
+        let fields = Fields::parse(parameters, known, has_tls_scheme, help)?;
+        match kind {
+            Kind::Socket if fields.is_tls => {
+                Err("asks for TLS on a Unix socket: remove that parameter".into())
+            }
+            _ if fields.is_tls && !cfg!(feature = "tls-no-provider") => {
+                Err("needs the feature `tls`".into())
+            }
+            Kind::Server => Self::host(place, fields.is_tls),
+            Kind::Socket => Self::socket(place, &fields),
+            Kind::Service => Self::service(place, &fields),
+            Kind::Slot => Self::slot(place, &fields),
+        }
+    }
+
+    fn host(place: &str, is_tls: bool) -> Result<Self, String> {
+        let (login, host, path) = parts(place)?;
         let at = endpoint(host, PORT).ok_or_else(|| no_host(host))?;
-        let fields = Fields::parse(query, &["protocol"], HELP)?;
-        check_protocol(&fields)?;
         Ok(Self {
             location: ServerLocation::Host { at, is_tls },
-            login: own.map_or(Ok(None), login)?,
+            login,
             database: database(path)?,
         })
     }
 
-    fn socket(rest: &str) -> Result<Self, String> {
-        let rest = rest.strip_prefix("localhost").unwrap_or(rest);
-        let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let path = socket_path(path)?;
-        let fields = Fields::parse(query, &["user", "pass", "db", "protocol"], HELP)?;
-        check_protocol(&fields)?;
+    fn socket(place: &str, fields: &Fields<'_>) -> Result<Self, String> {
+        let path = socket_path(place.strip_prefix("localhost").unwrap_or(place))?;
         // Decoded like form fields, as the crate `redis` does.
         let text = |name| {
             let value = fields.get(name).map(|value| value.replace('+', " "));
@@ -160,18 +171,14 @@ impl NodeUrl {
         })
     }
 
-    fn service(rest: &str, is_tls: bool) -> Result<Self, String> {
+    fn service(place: &str, fields: &Fields<'_>) -> Result<Self, String> {
         let malformed = || format!("is malformed: {SENTINEL_HELP}");
-        let [authority, path, query] = parts(rest)?;
-        let (own, hosts) = split_login(authority);
+        let (login, hosts, path) = parts(place)?;
         let (name, number) = path.split_once('/').unwrap_or((path, ""));
         if !is_word(name) {
             return Err(format!("has no service name: {SENTINEL_HELP}"));
         }
         let sentinels = locators(hosts, SENTINEL_PORT, "sentinels")?;
-        let known = ["sentinel_user", "sentinel_password", "protocol"];
-        let fields = Fields::parse(query, &known, SENTINEL_HELP)?;
-        check_protocol(&fields)?;
         let text = |name| fields.get(name).map(decoded).transpose();
         let (user, password) = (text("sentinel_user")?, text("sentinel_password")?);
         if password.is_none() && user.is_some() {
@@ -182,21 +189,18 @@ impl NodeUrl {
                 name: name.into(),
                 sentinels: sentinels.ok_or_else(malformed)?,
                 login: Login::new(user, password),
-                is_tls,
+                is_tls: fields.is_tls,
             },
-            login: own.map_or(Ok(None), login)?,
+            login,
             database: database(number).map_err(|_| malformed())?,
         })
     }
 
-    fn slot(rest: &str, is_tls: bool) -> Result<Self, String> {
+    fn slot(place: &str, fields: &Fields<'_>) -> Result<Self, String> {
         let malformed = || format!("is malformed: {CLUSTER_HELP}");
-        let [authority, path, query] = parts(rest)?;
-        let (own, hosts) = split_login(authority);
+        let (login, hosts, path) = parts(place)?;
         let database = database(path)
             .map_err(|_| format!("has a database that is not a number: {CLUSTER_HELP}"))?;
-        let fields = Fields::parse(query, &["tag", "protocol"], CLUSTER_HELP)?;
-        check_protocol(&fields)?;
         let tag = fields.get("tag").unwrap_or_default();
         if !is_word(tag) || tag.len() > MAX_TAG {
             return Err(format!(
@@ -207,20 +211,20 @@ impl NodeUrl {
             location: ServerLocation::Slot {
                 tag: tag.into(),
                 seeds: locators(hosts, PORT, "servers")?.ok_or_else(malformed)?,
-                is_tls,
+                is_tls: fields.is_tls,
             },
-            login: own.map_or(Ok(None), login)?,
+            login,
             database,
         })
     }
 
-    /// Returns true for a network address without TLS.
-    pub(crate) fn is_unencrypted(&self) -> bool {
+    /// Returns whether a network address has TLS, or `None` for a Unix socket.
+    pub(crate) fn is_tls(&self) -> Option<bool> {
         match self.location {
             ServerLocation::Host { is_tls, .. }
             | ServerLocation::Service { is_tls, .. }
-            | ServerLocation::Slot { is_tls, .. } => !is_tls,
-            ServerLocation::Socket(_) => false,
+            | ServerLocation::Slot { is_tls, .. } => Some(is_tls),
+            ServerLocation::Socket(_) => None,
         }
     }
 
@@ -357,16 +361,6 @@ impl fmt::Debug for NodeUrl {
     }
 }
 
-/// Strips surrounding whitespace and quotes, which some `.env` parsers leave in place.
-fn unquoted(text: &str) -> &str {
-    let text = text.trim_ascii();
-    let quoted = ['"', '\''].into_iter().find_map(|quote| {
-        let text = text.strip_prefix(quote)?;
-        text.strip_suffix(quote)
-    });
-    quoted.unwrap_or(text).trim_ascii()
-}
-
 /// Returns the error for a URL without a scheme. Other clients reject this too, because the URL
 /// does not say whether to use TLS.
 fn no_scheme(text: &str) -> String {
@@ -382,15 +376,14 @@ fn no_scheme(text: &str) -> String {
     }
 }
 
-/// Splits what follows the scheme into the authority, the path and the query.
-fn parts(rest: &str) -> Result<[&str; 3], String> {
-    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+/// Splits the part between the scheme and the query into the login, the hosts and the path.
+fn parts(place: &str) -> Result<(Option<Login>, &str, &str), String> {
+    let (authority, path) = place.split_once('/').unwrap_or((place, ""));
     if path.contains('@') {
-        Err(UNESCAPED.into())
-    } else {
-        Ok([authority, path, query])
+        return Err(UNESCAPED.into());
     }
+    let (own, hosts) = split_login(authority);
+    Ok((own.map_or(Ok(None), login)?, hosts, path))
 }
 
 /// Returns the error for a missing or malformed host.
@@ -421,7 +414,7 @@ fn listed(endpoints: &[Endpoint]) -> String {
 }
 
 fn unknown_scheme(scheme: &str) -> String {
-    if let Some(mark) = scheme.chars().next().filter(char::is_ascii_punctuation) {
+    if let Some(mark) = scheme.chars().next().filter(|it| !it.is_alphanumeric()) {
         return format!("begins with {mark:?}, which is not part of a URL: {HELP}");
     }
     // Echo the text only if it looks like a scheme, because it could be a password.
@@ -468,7 +461,6 @@ mod tests {
             ("valkey://h:1/3", "redis://h:1/3"),
             ("redis://[::1]:7/2/", "redis://[::1]:7/2"),
             ("REDIS://h", "redis://h:6379"),
-            ("'redis://h:1' ", "redis://h:1"),
             ("redis://[fe80::7%25eth0]", "redis://[fe80::7%25eth0]:6379"),
             ("redis://[fe80::7%eth0.1]:7", "redis://[fe80::7%25eth0.1]:7"),
             ("redis://[fe80::7%2525]", "redis://[fe80::7%2525]:6379"),
@@ -545,16 +537,28 @@ mod tests {
             let url = |scheme: &str, field: &str| NodeUrl::parse(&format!("{scheme}{rest}{field}"));
             for field in [
                 "ssl=true",
-                "SSL=True",
+                "ssl=True",
+                "tls=true",
+                "tls=true&ssl_cert_reqs=required",
+            ] {
+                assert_eq!(url("redis", field), url("rediss", ""), "{field}");
+            }
+            assert_eq!(url("redis", "ssl=False"), url("redis", ""));
+            for field in [
+                "SSL=true",
                 "tls=1",
                 "tls",
                 "use_ssl=yes",
                 "sslmode=require",
+                "secure=1",
+                "scheme=tls",
+                "ssl%5Bcafile%5D=a",
+                "ssl=true&tls=false",
             ] {
-                assert_eq!(url("redis", field), url("rediss", ""), "{field}");
-            }
-            for scheme in ["redis", "rediss"] {
-                assert_eq!(url(scheme, "ssl=False"), url(scheme, ""));
+                assert!(
+                    url("redis", field).unwrap_err().contains("rediss://"),
+                    "{field}"
+                );
             }
         }
         assert!(NodeUrl::parse("unix:///s?ssl=true").is_err());
@@ -562,13 +566,21 @@ mod tests {
 
     #[test]
     fn fields_for_other_clients_are_left_out() {
-        let url = "redis://h:1/2?timeout=5s&protocol=3&ssl_cert_reqs=none&x";
+        let url = "redis://h:1/2?timeout=5s&protocol=3&family=0&x";
         assert_eq!(parse(url).to_string(), "redis://h:1/2");
-        assert_eq!(ignored_fields(url), ["timeout", "ssl_cert_reqs", "x"]);
+        assert_eq!(ignored_fields(url), ["timeout", "family", "x"]);
         let url = "unix:///s?db=5&timeout=5s&timeout=6s";
         assert_eq!(parse(url).to_string(), "unix:///s?db=5");
         // Ignoring these parameters would select the wrong data or user.
-        for field in ["tag=a", "db=5", "database=5", "Auth=x", "username=me"] {
+        for field in [
+            "tag=a",
+            "db=5",
+            "database=5",
+            "dbindex=0",
+            "p[database]=1",
+            "Auth=x",
+            "username=me",
+        ] {
             let url = format!("redis://h?{field}");
             assert!(NodeUrl::parse(&url).is_err(), "{field}");
             assert!(ignored_fields(&url).is_empty(), "{field}");
@@ -638,6 +650,24 @@ mod tests {
             ),
         ] {
             let problem = NodeUrl::parse(url).err().unwrap_or_else(|| panic!("{url}"));
+            let is_reported = problem.contains(expected) && !problem.contains("s3cret");
+            assert!(is_reported, "{url}: {problem}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_guessed() {
+        for (url, expected) in [
+            ("'redis://:s3cret@h'", "begins with '\\''"),
+            ("redis://a;redis://:s3cret@b", "commas between them"),
+            ("redis://h?family=0?ssl=true", "a second ?"),
+            ("redis://h?family=0;ssl=true", "separate them with &"),
+            (
+                "redis://h?init=never",
+                "with a file or the builder, set it there",
+            ),
+        ] {
+            let problem = NodeUrl::parse(url).unwrap_err();
             let is_reported = problem.contains(expected) && !problem.contains("s3cret");
             assert!(is_reported, "{url}: {problem}");
         }

@@ -6,15 +6,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-#[cfg(feature = "redis")]
-use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[cfg(feature = "redis")]
-use crate::config::node_url::Login;
-use crate::config::shown_url::HIDDEN;
-#[cfg(feature = "redis")]
 use crate::config::text_file;
+use crate::proto::redact::HIDDEN;
 
 /// A password that can be rotated while a router runs. It is reread for every connection attempt,
 /// including the retry after a failed login.
@@ -103,33 +99,6 @@ impl Password {
         }
     }
 
-    /// Returns the credentials to try for a `password` from this source, most likely first. There can be two candidates: whitespace
-    /// in a file may be part of the password, and a variable in a URL may already be
-    /// percent-encoded.
-    #[cfg(feature = "redis")]
-    pub(crate) fn logins(&self, password: &str, user: Option<&str>) -> Vec<Login> {
-        let user = user.map(ToOwned::to_owned);
-        let unescaped = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let written = Login {
-            user: user.clone(),
-            password: password.to_owned(),
-        };
-        let mut logins = match &self.0 {
-            Source::Written(_) => {
-                let user = user.as_deref().map(unescaped);
-                let password = unescaped(password);
-                vec![written, Login { user, password }]
-            }
-            Source::File(_) => {
-                let password = password.trim().to_owned();
-                vec![Login { user, password }, written]
-            }
-            Source::Code(_) => vec![written],
-        };
-        logins.dedup();
-        logins
-    }
-
     /// Describes the source of the credentials, for the error after a failed login.
     #[cfg(feature = "redis")]
     pub(crate) fn describe_source(&self) -> String {
@@ -152,7 +121,7 @@ fn read(path: &std::path::Path) -> Result<String, String> {
     };
     let text = std::fs::File::open(path).and_then(|file| text_file::read(file, MAX_FILE_SIZE));
     let text = text.map_err(|error| about(&error))?;
-    match text.trim_end_matches(['\r', '\n']) {
+    match text.trim() {
         "" => Err(about(&"it is empty")),
         password => Ok(password.into()),
     }
@@ -214,7 +183,7 @@ mod tests {
         let password = Password::file(&path);
         let missing = password.get().unwrap_err();
         assert!(missing.contains("password_file") && missing.contains("No such file"));
-        for (text, expected) in [("one\n", "one"), ("t w o\r\n", "t w o"), (" 3", " 3")] {
+        for (text, expected) in [("one\n", "one"), ("t w o\r\n", "t w o"), (" 3 ", "3")] {
             std::fs::write(&path, text).unwrap();
             assert_eq!(password.get().unwrap(), expected);
         }
@@ -230,30 +199,13 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_read_as_it_is_saved_and_escaped() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("password");
-        let texts = |password: &Password| {
-            let logins = password.logins(&password.get().unwrap(), Some("m%65"));
-            let texts = logins.into_iter().map(|login| {
-                let user = login.user.unwrap();
-                format!("{user}:{}", login.password)
-            });
-            texts.collect::<Vec<_>>()
-        };
+    fn a_password_is_the_same_however_it_is_saved() {
+        let file = tempfile::NamedTempFile::new().unwrap();
         for (how, bytes) in saved("s3%41cret\n") {
-            std::fs::write(&path, bytes).unwrap();
-            assert_eq!(texts(&Password::file(&path)), ["m%65:s3%41cret"], "{how}");
+            std::fs::write(&file, bytes).unwrap();
+            let password = Password::file(file.path()).get();
+            assert_eq!(password.unwrap(), "s3%41cret", "{how}");
         }
-        std::fs::write(&path, "s3cret \n").unwrap();
-        let expected = ["m%65:s3cret", "m%65:s3cret "];
-        assert_eq!(texts(&Password::file(&path)), expected);
-        let expected = ["m%65:a%2Fb ", "me:a/b "];
-        assert_eq!(texts(&Password::written("a%2Fb ")), expected);
-        assert_eq!(
-            texts(&Password::from_fn(|| Ok("%41 ".into()))),
-            ["m%65:%41 "]
-        );
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! Reads text files in UTF-8 or UTF-16, with or without a byte order mark (BOM), and with any line
-//! endings.
+//! Reads a text file in UTF-8, or in UTF-16 with a byte order mark.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -18,69 +17,32 @@ pub(crate) fn read(source: impl Read, longest: u64) -> io::Result<String> {
         };
         return Err(io::Error::new(ErrorKind::FileTooLarge, problem));
     }
-    decode(bytes).map_err(|problem| io::Error::new(ErrorKind::InvalidData, problem))
-}
-
-/// Detects the encoding of `bytes` and decodes them.
-pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<String, String> {
-    let text = match bytes[..] {
-        [0xff, 0xfe, ..] => decode_utf16(&bytes[2..], u16::from_le_bytes),
-        [0xfe, 0xff, ..] => decode_utf16(&bytes[2..], u16::from_be_bytes),
-        // UTF-16 without a BOM: the first character is ASCII, and UTF-8 text has no NUL bytes.
-        [1..=255, 0, ..] => decode_utf16(&bytes, u16::from_le_bytes),
-        [0, 1..=255, ..] => decode_utf16(&bytes, u16::from_be_bytes),
-        _ => {
-            if bytes.starts_with(b"\xef\xbb\xbf") {
-                bytes.drain(..3);
-            }
-            String::from_utf8(bytes).map_err(|error| {
-                let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-                let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-                format!("line {line} is neither UTF-8 nor UTF-16: save the file as UTF-8")
-            })
-        }
-    }?;
-    // Convert classic Mac OS line endings (CR only).
-    Ok(if text.contains('\r') && !text.contains('\n') {
-        text.replace('\r', "\n")
-    } else {
-        text
-    })
-}
-
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    match (String::from_utf16(&units), rest) {
-        (Ok(text), []) => Ok(text),
-        _ => Err("it starts as UTF-16 but is malformed: save the file as UTF-8".into()),
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    if is_malformed || text.contains('\0') {
+        let problem = "it is neither UTF-8 nor UTF-16 with a byte order mark: save it as UTF-8";
+        return Err(io::Error::new(ErrorKind::InvalidData, problem));
     }
+    Ok(text.into_owned())
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
 
+    fn wide(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes).collect()
+    }
+
     /// Returns `text` in each supported encoding and line-ending style.
     pub(crate) fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
-        let wide = |text: &str, bytes: fn(u16) -> [u8; 2]| {
-            let units = text.encode_utf16().map(bytes);
-            units.collect::<Vec<_>>().concat()
-        };
         let windows = text.replace('\n', "\r\n");
         let marked = format!("\u{feff}{windows}");
         vec![
             ("UTF-8", text.into()),
             ("UTF-8 with a mark", marked.clone().into()),
-            ("Windows line ends", windows.clone().into()),
-            ("old Mac line ends", text.replace('\n', "\r").into()),
+            ("Windows line ends", windows.into()),
             ("UTF-16", wide(&marked, u16::to_le_bytes)),
             ("UTF-16, big end first", wide(&marked, u16::to_be_bytes)),
-            ("UTF-16 without a mark", wide(&windows, u16::to_le_bytes)),
-            (
-                "UTF-16, big end first, without a mark",
-                wide(&windows, u16::to_be_bytes),
-            ),
         ]
     }
 
@@ -95,11 +57,12 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_binary_file_is_reported() {
+    fn any_other_encoding_is_refused() {
         for (bytes, longest, problem) in [
-            (&b"a\nM\xfcller"[..], 99, "line 2 is neither UTF-8"),
-            (b"\xff\xfea", 99, "malformed"),
-            (b"\xff\xfe\x00\xdc", 99, "malformed"),
+            (&b"a\nM\xfcller"[..], 99, "save it as UTF-8"),
+            (b"\xff\xfea", 99, "save it as UTF-8"),
+            (b"\xff\xfe\x00\xdc", 99, "save it as UTF-8"),
+            (&wide("ttl", u16::to_le_bytes), 99, "byte order mark"),
             (b"abc", 2, "longer than 2 bytes"),
         ] {
             let error = read(bytes, longest).unwrap_err().to_string();

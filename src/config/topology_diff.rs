@@ -28,6 +28,7 @@ impl Config {
         known.may_bootstrap = self.router.init != Init::Never;
         known.is_unused = self.router.init == Init::Now;
         known.adopts_key_prefix = self.adopts_key_prefix();
+        known.has_chosen_replicas = self.router.stated_replicas().is_some();
         known.is_for_force = self.force_on_data_loss.is_some();
         known
     }

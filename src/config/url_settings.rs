@@ -1,21 +1,22 @@
 //! The `[router]` settings in the queries of URLs that stand in for a configuration.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
-use crate::config::{Config, OnDataLoss, RouterConfig, expand_variables, parse_duration};
-use crate::proto::membership::cluster_name::encode_key_prefix;
+use crate::config::{Config, OnDataLoss, RouterConfig, Stated, expand_variables, query};
 use crate::proto::membership::topology::Topology;
 
-/// The one setting whose mistakes neither stop a process nor reach the terminal. Only a read lock depends on
-/// it, and that fails with the remedy.
 const SHARED_LEASES: &str = "shared_leases";
 
-/// The settings that a URL can have, besides the [`TIMES`].
-const SETTINGS: [&str; 7] = [
+/// The one setting of a URL that is about its own server.
+const DURABLE: &str = "durable";
+
+/// The settings that a URL can have.
+const SETTINGS: [&str; 16] = [
     "init",
     "replicas",
     "failover",
@@ -23,10 +24,6 @@ const SETTINGS: [&str; 7] = [
     "key_prefix",
     "on_data_loss",
     SHARED_LEASES,
-];
-
-/// The times that a URL can have. The range of each depends only on earlier ones.
-const TIMES: [&str; 8] = [
     "max_ttl",
     "view_lease",
     "ttl",
@@ -35,6 +32,7 @@ const TIMES: [&str; 8] = [
     "retain",
     "node_timeout",
     "connect_timeout",
+    DURABLE,
 ];
 
 /// Other clients have parameters of these names, whose values are numbers without a unit.
@@ -44,127 +42,91 @@ const COMMON_NAMES: [&str; 3] = ["ttl", "wait", "connect_timeout"];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UrlSettings {
     values: BTreeMap<String, Value>,
-    /// Each setting that is not used, with the reason.
-    ignored: Vec<(String, String)>,
-}
-
-/// What is wrong with a setting in the URLs.
-pub(crate) struct UrlProblem {
-    pub(crate) text: String,
-    pub(crate) remedy: &'static str,
-    /// Whether a process without a log prints it.
-    pub(crate) is_notice: bool,
-}
-
-impl UrlProblem {
-    fn new(setting: &str, text: String, remedy: &'static str) -> Self {
-        Self {
-            text,
-            remedy,
-            is_notice: setting != SHARED_LEASES,
-        }
-    }
 }
 
 impl UrlSettings {
-    /// Adds the settings of `url`, and returns the URL without them. An error completes the sentence
-    /// "its url …".
-    pub(super) fn take_from(&mut self, url: &str) -> Result<String, String> {
+    /// Adds the settings of `url`. Returns the URL without them, and whether its server is durable. An
+    /// error completes the sentence "its url …".
+    pub(super) fn take_from(&mut self, url: &str) -> Result<(String, bool), String> {
         let rest = self.take_written(url)?;
         // Variables are normally expanded later, so that the configuration has none of their secrets.
         let expanded = expand_variables(&rest)?;
         let expanded_rest = self.take_written(&expanded)?;
-        Ok(if expanded_rest == expanded {
+        let is_durable = self.values.remove(DURABLE).is_some_and(|it| it == true);
+        let rest = if expanded_rest == expanded {
             rest
         } else {
             expanded_rest
-        })
+        };
+        Ok((rest, is_durable))
     }
 
     fn take_written(&mut self, url: &str) -> Result<String, String> {
-        let Some((address, query)) = url.split_once('?') else {
-            return Ok(url.into());
+        let (address, parameters) = query::split(url)?;
+        let is_setting = |(name, value): &(&str, &str)| {
+            let is_foreign = COMMON_NAMES.contains(name) && value.parse::<f64>().is_ok();
+            SETTINGS.contains(name) && !is_foreign && !value.contains("${")
         };
-        let mut others = Vec::new();
-        for field in query.split('&') {
-            let (name, value) = field.split_once('=').unwrap_or((field, ""));
-            let is_foreign = COMMON_NAMES.contains(&name) && value.parse::<f64>().is_ok();
-            if (SETTINGS.contains(&name) || TIMES.contains(&name))
-                && !is_foreign
-                && !value.contains("${")
-            {
-                self.insert(name, value)?;
-            } else {
-                others.push(field);
-            }
+        let (settings, others): (Vec<_>, Vec<_>) = parameters.into_iter().partition(is_setting);
+        if settings.is_empty() {
+            return Ok(url.into());
         }
-        Ok(match others[..] {
-            [] => address.into(),
-            _ => format!("{address}?{}", others.join("&")),
+        for (name, value) in settings {
+            self.insert(name, value)?;
+        }
+        let others = others.iter().map(|(name, value)| format!("{name}={value}"));
+        Ok(match others.collect::<Vec<_>>().join("&") {
+            query if query.is_empty() => address.into(),
+            query => format!("{address}?{query}"),
         })
     }
 
     fn insert(&mut self, name: &str, encoded: &str) -> Result<(), String> {
         // The text may be the end of a password that has a `?`, so it is not shown.
-        if encoded.contains(['@', '#', '?']) {
+        if encoded.contains(['@', '#', '"', '\'']) {
             return Err(format!(
-                "has an @, # or ? after {name}: separate parameters with &, and percent-encode these characters in a value or password"
+                "has an @, a # or a quote after {name}: write the value without quotes, and percent-encode these characters in a value or password"
             ));
         }
         let invalid = |problem| format!("has an invalid {name}: {problem}");
-        let text = percent_decode_str(encoded.trim_matches(['"', '\'']))
-            .decode_utf8()
-            .map_err(|error| invalid(error.to_string()))?;
-        let value = match (name, text.parse::<u64>(), text.parse::<bool>()) {
-            ("replicas", Ok(number), _) => Value::from(number),
-            ("failover" | "manual_promotion" | SHARED_LEASES, _, Ok(is_on)) => Value::from(is_on),
+        let text = percent_decode_str(encoded).decode_utf8();
+        let text = text.map_err(|error| invalid(error.to_string()))?;
+        let value = match name {
+            "replicas" => text
+                .parse::<u64>()
+                .map(Value::from)
+                .map_err(|it| invalid(it.to_string()))?,
+            "failover" | "manual_promotion" | SHARED_LEASES | DURABLE => text
+                .parse::<bool>()
+                .map(Value::from)
+                .map_err(|it| invalid(it.to_string()))?,
             _ => Value::from(text),
         };
-        let parsed = |value| parse(&BTreeMap::from([(name.into(), value)]));
-        let own = parsed(value.clone());
-        if let Err(problem) = &own
-            && !may_be_invalid(name)
-        {
-            return Err(invalid(problem.clone()));
-        }
-        if self
-            .values
-            .insert(name.into(), value)
-            .is_some_and(|before| parsed(before) != own)
-            && name != SHARED_LEASES
-        {
-            return Err(format!(
-                "contradicts an earlier {name}: it is one setting for the whole list"
-            ));
-        }
-        Ok(())
+        let parsed = |value| parse([(name.into(), value)]);
+        let before = self.values.insert(name.into(), value.clone());
+        let is_same = match name {
+            DURABLE => before.is_none_or(|it| it == value),
+            _ => {
+                let own = parsed(value).map_err(invalid)?;
+                before.is_none_or(|it| parsed(it) == Ok(own))
+            }
+        };
+        let problem = || format!("contradicts an earlier {name}: set it once");
+        is_same.then_some(()).ok_or_else(problem)
     }
 
-    /// Stores the settings in `config`.
-    pub(super) fn apply_to(mut self, config: &mut Config) {
-        let mut given = std::mem::take(&mut self.values);
-        for (name, value) in SETTINGS
-            .iter()
-            .chain(&TIMES)
-            .filter_map(|it| given.remove_entry(*it))
-        {
-            self.values.insert(name.clone(), value);
-            let checked = parse(&self.values).and_then(|router| {
-                let candidate = config.clone().router(router);
-                match candidate.check_settings() {
-                    Err(error) if TIMES.contains(&&*name) => Err(format!("{error:#}")),
-                    _ => Ok(candidate),
-                }
-            });
-            match checked {
-                Ok(candidate) => *config = candidate,
-                Err(problem) => {
-                    self.values.remove(&name);
-                    self.ignored.push((name, problem));
-                }
-            }
+    /// Returns the settings, with defaults for the others.
+    pub(super) fn router(&self) -> RouterConfig {
+        // Each value was parsed when it was inserted.
+        let mut router = parse(self.values.clone()).unwrap_or_default();
+        if !self.values.contains_key("ttl") {
+            router.ttl = router.ttl.min(router.max_ttl);
         }
-        config.url_settings = Some(self);
+        router.stated = Stated {
+            replicas: self.values.contains_key("replicas"),
+            key_prefix: self.values.contains_key("key_prefix"),
+        };
+        router
     }
 
     /// Records a `max_ttl` from code, so that it gets the same warning if the cluster overrides it.
@@ -175,41 +137,23 @@ impl UrlSettings {
         );
     }
 
-    pub(super) fn text(&self, name: &str) -> Option<&str> {
-        self.values.get(name)?.as_str()
-    }
-
     pub(super) fn replicas(&self) -> Option<usize> {
         self.values.get("replicas")?.as_u64()?.try_into().ok()
     }
 }
 
-/// Returns true if an invalid value of the setting only causes a warning. URLs with one work with earlier
-/// releases, and the defaults are safe.
-fn may_be_invalid(name: &str) -> bool {
-    TIMES.contains(&name) || name == SHARED_LEASES
-}
-
 /// Parses settings like the `[router]` section of a file.
-fn parse(values: &BTreeMap<String, Value>) -> Result<RouterConfig, String> {
-    let section = values.clone().into_iter().collect();
-    let mut router: RouterConfig =
-        serde_json::from_value(section).map_err(|error| error.to_string())?;
-    if !values.contains_key("ttl") {
-        router.ttl = router.ttl.min(router.max_ttl);
-    }
-    Ok(router)
+fn parse(values: impl IntoIterator<Item = (String, Value)>) -> Result<RouterConfig, String> {
+    let section = Value::Object(values.into_iter().collect());
+    serde_json::from_value(section).map_err(|error| error.to_string())
 }
 
-/// Returns true if an ignored parameter of this name was probably meant as a setting of ringlock.
+/// Returns the setting that a parameter of this name was probably meant to be.
 #[cfg(feature = "redis")]
-pub(crate) fn resembles_setting(name: &str) -> bool {
+pub(super) fn setting_like(name: &str) -> Option<&'static str> {
     let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
-    let own = SETTINGS
-        .iter()
-        .chain(&TIMES)
-        .filter(|it| !COMMON_NAMES.contains(it) && **it != SHARED_LEASES);
-    own.chain(&["prefix"]).any(|it| plain(it) == plain(name))
+    let mut own = SETTINGS.into_iter().filter(|it| !COMMON_NAMES.contains(it));
+    own.find(|it| plain(it) == plain(name))
 }
 
 /// Returns `topology` with the value that `source` has for the URL setting `name`, if a cluster stores it.
@@ -228,83 +172,45 @@ fn copy_setting(name: &str, source: &Topology, mut topology: Topology) -> Topolo
 
 #[doc(hidden)]
 impl Config {
-    /// Returns what is wrong with the settings in the URLs for the `served` topology, with remedies.
+    /// Returns the settings in the URLs that the `served` topology overrides or outdates, with remedies.
     pub fn url_setting_problems(&self, served: &Topology) -> Vec<(String, &'static str)> {
-        let problems = self.url_problems(served).into_iter();
-        problems.map(|it| (it.text, it.remedy)).collect()
-    }
-
-    pub(crate) fn url_problems(&self, served: &Topology) -> Vec<UrlProblem> {
         const REMEDY: &str = "correct the setting, or change the cluster with `ringlock plan`";
         let Some(settings) = &self.url_settings else {
             return Vec::new();
         };
-        let time = |name| Some(format!("{:?}", parse_duration(settings.text(name)?).ok()?));
-        let prefix = settings
-            .text("key_prefix")
-            .filter(|_| self.adopts_key_prefix())
-            .map(|it| format!("\"{}\"", encode_key_prefix(it)));
-        let default = RouterConfig::default().key_prefix;
-        let served_prefix = format!("\"{}\"", served.key_prefix().unwrap_or(&default));
-        let replicas = settings.replicas().map(|it| it.to_string());
-        let failover = settings.values.get("failover").map(Value::to_string);
-        // A cluster that allows more than the URL asks for is no problem.
-        let shared = settings.values.get(SHARED_LEASES).filter(|it| **it == true);
-        let pairs = [
-            (
-                SHARED_LEASES,
-                shared.map(Value::to_string),
-                served.shared_leases.to_string(),
-                "call Router::ensure_shared_leases, or use `ringlock plan shared-leases on`",
-            ),
-            ("failover", failover, served.failover().to_string(), REMEDY),
-            ("key_prefix", prefix, served_prefix, Self::KEY_PREFIX_REMEDY),
-            ("replicas", replicas, served.replicas.to_string(), REMEDY),
-            (
-                "max_ttl",
-                time("max_ttl"),
-                format!("{:?}", served.max_ttl()),
-                REMEDY,
-            ),
-            (
-                "view_lease",
-                time("view_lease"),
-                format!("{:?}", served.view_lease()),
-                REMEDY,
-            ),
+        let has = |name: &str| settings.values.contains_key(name);
+        let own = settings.router();
+        let pairs: [(&str, &dyn Debug, &dyn Debug); 4] = [
+            ("failover", &own.failover, &served.failover()),
+            ("replicas", &own.replicas, &served.replicas),
+            ("max_ttl", &own.max_ttl, &served.max_ttl()),
+            ("view_lease", &own.view_lease, &served.view_lease()),
         ];
-        let overridden = pairs.into_iter().filter_map(|(name, own, served, remedy)| {
-            let own = own.filter(|own| *own != served)?;
-            let mut problem =
+        let overridden = pairs.into_iter().filter_map(|(name, own, served)| {
+            let (own, served) = (format!("{own:?}"), format!("{served:?}"));
+            let problem =
                 format!("{name} is set to {own}, but the cluster's value {served} applies");
-            if name == "key_prefix" {
-                problem += &format!(", so clients that lock under {own} are not excluded");
-            }
-            Some(UrlProblem::new(name, problem, remedy))
+            (has(name) && own != served).then_some((problem, REMEDY))
         });
-        let invalid = settings.ignored.iter().map(|(name, reason)| {
-            let problem = format!("the URL's {name} is ignored ({reason})");
-            UrlProblem::new(name, problem, "correct or remove it")
-        });
-        let skips_wait = settings.text("init").is_some() && self.router.init == crate::Init::Now;
-        let skips_wait = skips_wait.then(|| {
+        let skips_wait = (has("init") && self.router.init == crate::Init::Now).then(|| {
             let problem =
                 "with init=now, a key can have two holders after a server has restarted empty";
-            let remedy = "remove it from the URL, now that the cluster exists";
-            UrlProblem::new("init", problem.into(), remedy)
+            (
+                problem.into(),
+                "remove it from the URL, now that the cluster exists",
+            )
         });
-        overridden.chain(invalid).chain(skips_wait).collect()
+        overridden.chain(skips_wait).collect()
     }
 
     /// Returns `topology` with the settings that the URLs have.
     pub fn with_url_settings(&self, mut topology: Topology) -> Topology {
-        let Some(UrlSettings { values, .. }) = &self.url_settings else {
+        let Some(settings) = &self.url_settings else {
             return topology;
         };
         // `self.router` may have adopted the cluster's values since the URLs were read.
-        let router = parse(values).unwrap_or_else(|_| self.router.clone());
-        let own = self.clone().router(router).layout();
-        for name in values.keys() {
+        let own = self.clone().router(settings.router()).layout();
+        for name in settings.values.keys() {
             topology = copy_setting(name, &own, topology);
         }
         topology
@@ -361,11 +267,10 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_may_be_empty_quoted_numeric_or_a_variable() {
+    fn a_prefix_may_be_empty_numeric_or_a_variable() {
         for (written, prefix) in [
             ("", ""),
-            ("\"\"&init=wait", ""),
-            ("'a:'", "a:"),
+            ("&init=wait", ""),
             ("7", "7"),
             ("${CARGO_PKG_NAME}/", "ringlock/"),
         ] {
@@ -390,18 +295,19 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_time_or_shared_leases_is_ignored_with_a_warning() {
-        for query in [
-            "ttl=60s",
-            "max_ttl=600",
-            "node_timeout=10s",
-            "wait=true",
-            "shared_leases=yes",
-        ] {
+    fn a_time_out_of_range_is_refused_as_in_a_file() {
+        for query in ["ttl=60s", "node_timeout=10s"] {
             let config = format!("redis://a?{query}").into_config().unwrap();
-            assert_eq!(config.router, RouterConfig::default());
-            assert_eq!(config.url_setting_problems(&config.layout()).len(), 1);
+            assert!(config.check().is_err(), "{query}");
         }
+    }
+
+    #[test]
+    fn durable_applies_to_the_server_of_its_url() {
+        let list = "redis://a,redis://b?durable=true,redis://c,redis://d?durable=false";
+        let nodes = list.into_config().unwrap().nodes;
+        let durable: Vec<_> = nodes.iter().map(|it| it.durable).collect();
+        assert_eq!(durable, [false, true, false, false]);
     }
 
     #[test]
@@ -411,7 +317,7 @@ mod tests {
             ("redis://a?on_data_loss", "`wait` or `continue`"),
             (
                 "redis://a?on-data-loss=continue",
-                "on-data-loss: write on_data_loss",
+                "on-data-loss: in a list of URLs, write on_data_loss",
             ),
             (
                 "redis://a?init=wait,redis://b?init=never",
@@ -420,6 +326,11 @@ mod tests {
             ("redis://a,redis://b?ssl=true", "TLS"),
             ("redis://a?db=3", "/3"),
             ("redis://a?replicas=three", "invalid replicas"),
+            ("redis://a?max_ttl=600", "invalid max_ttl"),
+            ("redis://a?wait=true", "invalid wait"),
+            ("redis://a?shared_leases=yes", "`true` or `false`"),
+            ("redis://a?durable=1", "`true` or `false`"),
+            ("redis://a?key_prefix=\"\"", "without quotes"),
             (
                 "redis://a?key_prefix=?replicas=3",
                 "separate parameters with &",

@@ -61,6 +61,7 @@ impl From<Refusal> for Error {
                 remedy: shortfall.remedy(),
             },
             Refusal::Conflict(conflict) => conflict.into(),
+            Refusal::Setup(setup) => Self::Config(setup.into()),
         }
     }
 }

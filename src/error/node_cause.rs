@@ -8,6 +8,7 @@ use crate::error::phrases::{HolderName, whole_millis};
 use crate::proto::lease::Holder;
 use crate::proto::node::message::{NodeError, NodeErrorKind, ViewId};
 use crate::proto::operation::machine::Refusal;
+use crate::proto::redact::redact;
 
 /// A node's name and the reason that a request to it failed. The `Display` and `Error`
 /// implementations report only the cause, without the name.
@@ -234,6 +235,7 @@ impl fmt::Display for Causes<'_> {
             return f.write_str("no node has answered yet");
         }
         for (index, NodeCause { node, cause }) in self.0.iter().enumerate() {
+            let node = redact(node);
             write!(f, "{}{node}: {cause}", if index == 0 { "" } else { "; " })?;
         }
         Ok(())

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::clock;
+use crate::cluster::startup::progress::ConnectProgress;
 use crate::error::Error;
 use crate::proto::time::Instant;
 use crate::runtime::executor::Executor;
@@ -23,6 +25,8 @@ pub(crate) struct Readiness {
     is_connected: AtomicBool,
     /// Why the router has not connected, once that is known. Also signals every other change.
     obstacle: watch::Sender<Option<Error>>,
+    /// When the bootstrap that the connect waits for is due.
+    pub(crate) bootstrap_ends_at: Mutex<Instant>,
     connect_timeout: Duration,
     /// The connect of a lazy router.
     pub(crate) connect: Option<Arc<SharedWork>>,
@@ -33,6 +37,7 @@ impl Readiness {
         Self {
             is_connected: AtomicBool::new(false),
             obstacle: watch::Sender::new(None),
+            bootstrap_ends_at: Mutex::default(),
             connect_timeout,
             connect: executor.shared_work(),
         }
@@ -50,6 +55,15 @@ impl Readiness {
 
     pub(crate) fn set_obstacle(&self, error: Error) {
         self.obstacle.send_replace(Some(error));
+    }
+
+    pub(crate) fn set_progress(&self, progress: &ConnectProgress) {
+        if let ConnectProgress::Waiting { remaining }
+        | ConnectProgress::FirstStart { wait: remaining } = *progress
+        {
+            *self.bootstrap_ends_at.lock() = clock::now() + remaining;
+        }
+        self.set_obstacle(Error::not_ready(progress));
     }
 
     /// Makes every waiter check the router's state again.

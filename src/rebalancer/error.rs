@@ -9,6 +9,7 @@ use crate::proto::membership::seal_gate::SealBlocker;
 use crate::proto::membership::topology::TopologyError;
 use crate::proto::membership::transition::Obstacle;
 use crate::proto::node::message::ViewId;
+use crate::proto::redact::redact;
 
 /// An error from planning or applying a membership change.
 #[derive(Clone, thiserror::Error)]
@@ -18,7 +19,10 @@ pub enum RebalanceError {
     #[error(transparent)]
     Cluster(#[from] Error),
     /// The cluster has no node of this name.
-    #[error("the cluster has no node {name}: see `ringlock status` for the node names")]
+    #[error(
+        "the cluster has no node {}: see `ringlock status` for the node names",
+        redact(name)
+    )]
     UnknownNode {
         /// The unknown name.
         name: String,

@@ -117,7 +117,8 @@ impl Plan {
         self
     }
 
-    /// Reads a plan from a file or a pipe, in UTF-8 or UTF-16, of at most 16 MiB.
+    /// Reads a plan from a file or a pipe, of at most 16 MiB, in UTF-8 or in UTF-16 with a byte order
+    /// mark.
     ///
     /// # Errors
     /// As [`from_json`](Self::from_json), also if `source` cannot be read.

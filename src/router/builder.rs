@@ -19,6 +19,7 @@ use crate::lease::resume::resume_on_drop;
 use crate::node::{MemoryNode, Node};
 use crate::proto::membership::topology::{Override, TopologyError};
 use crate::proto::membership::view::View;
+use crate::proto::redact::redact;
 use crate::router::Router;
 use crate::router::connector::Connector;
 use crate::runtime::executor::Executor;
@@ -35,6 +36,7 @@ pub struct RouterBuilder {
     patience: Duration,
     uses_current_runtime: bool,
     is_for_management: bool,
+    is_for_recovery: bool,
     /// The executor of a blocking router.
     executor: Option<Executor>,
 }
@@ -96,8 +98,7 @@ impl RouterBuilder {
     /// Sets the number of nodes that store each lock: 1 for sharded mode (the default), or an odd
     /// number from 3 to 9 for quorum mode. The router refuses an existing cluster that has fewer.
     pub fn replicas(mut self, replicas: usize) -> Self {
-        self.config.router.replicas = replicas;
-        self.config.min_replicas = replicas;
+        self.config.router = self.config.router.replicas(replicas);
         self
     }
 
@@ -112,8 +113,8 @@ impl RouterBuilder {
     }
 
     /// Sets the number of permits for each semaphore whose key starts with `prefix`. The longest
-    /// matching prefix applies. An existing cluster keeps its stored limits: use
-    /// [`Router::ensure_permits`] there.
+    /// matching prefix applies. An existing cluster keeps its stored limits, and this router uses
+    /// the lower of both. To add a limit there, use [`Router::ensure_permits`].
     pub fn permits(mut self, prefix: impl Into<String>, permits: u16) -> Self {
         self.config = self.config.permits(prefix, permits);
         self
@@ -141,9 +142,10 @@ impl RouterBuilder {
     }
 
     /// Sets the prefix of each lock's Redis key, by default `ringlock:`. Use `""` to share keys with
-    /// another lock library: see the guide's section on [migration](crate::guide::migration).
+    /// another lock library: see the guide's section on [migration](crate::guide::migration). The
+    /// router refuses an existing cluster that has another prefix.
     pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
-        self.config.router.key_prefix = prefix.into();
+        self.config.router = self.config.router.key_prefix(prefix);
         self
     }
 
@@ -254,7 +256,7 @@ impl RouterBuilder {
     /// The connect waits at least `patience` for nodes, without a longer timeout for each connection.
     #[doc(hidden)]
     pub fn recovering(mut self, view: Option<View>, patience: Duration) -> Self {
-        (self.remembered, self.patience) = (view, patience);
+        (self.remembered, self.patience, self.is_for_recovery) = (view, patience, true);
         self
     }
 
@@ -290,8 +292,8 @@ impl RouterBuilder {
         Ok(router)
     }
 
-    /// Gives the warnings of a connect about an outdated configuration (D12), but does not
-    /// bootstrap a cluster.
+    /// Gives the errors and warnings of a connect about an outdated configuration (D12), but does
+    /// not bootstrap a cluster.
     #[doc(hidden)]
     pub async fn report_differences(self) -> Result<(), Error> {
         let (connector, _router) = self.into_parts()?;
@@ -308,11 +310,12 @@ impl RouterBuilder {
             patience,
             uses_current_runtime,
             is_for_management,
+            is_for_recovery,
             executor,
         } = self;
         let names = config.nodes.iter().map(|node| node.name.as_str());
         if let Some(name) = first_duplicate(names) {
-            let name = name.to_owned();
+            let name = redact(name).into_owned();
             return Err(
                 ConfigError::from(TopologyError::from(RingError::DuplicateName { name })).into(),
             );
@@ -340,6 +343,7 @@ impl RouterBuilder {
             .with_view(remembered.map(Arc::new));
         // Nothing was locked before on in-memory nodes.
         known.is_unused |= is_embedded;
+        known.is_for_recovery = is_for_recovery;
         let options = ConnectOptions {
             timeout: config.router.connect_timeout.max(patience),
             listener: listener.with_throwaway_advice(config.throwaway_advice()),

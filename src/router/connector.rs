@@ -97,17 +97,20 @@ impl Connector {
             registry,
             leases,
         } = self;
-        let Established {
-            view,
-            seeds,
-            members,
-        } = connect::establish(known, options, registry).await?;
-        let handles = registry.members(&view)?;
+        let found = connect::establish(known, options, registry).await?;
         if !known.is_for_force {
-            refuse_lossy(&handles, &[view.on_data_loss()])?;
+            refuse_lossy(
+                &registry.members_to_ask(&found.view)?,
+                &[found.view.on_data_loss()],
+            )?;
         }
-        config_check::check_min_replicas(config, &view)?;
-        config_check::report(config, known, &view, &seeds, registry);
+        if let Err(error) = check(config, known, &found) {
+            // A lazy router tries again, and must not create its own cluster once the servers are empty.
+            *known = known.with_view(Some(found.view));
+            return Err(error);
+        }
+        let Established { view, members, .. } = found;
+        let handles = registry.members(&view)?;
         let leases = leases.upgrade().ok_or(Error::Closed)?;
         let first_step = match members {
             Some(members) if options.readmits => {
@@ -152,7 +155,7 @@ impl Connector {
         let observer = Arc::clone(&readiness);
         self.options
             .listener
-            .set_observer(move |progress| observer.set_obstacle(Error::not_ready(progress)));
+            .set_observer(move |progress| observer.set_progress(progress));
         let work = async move {
             tokio::select! {
                 biased;
@@ -184,14 +187,26 @@ impl Connector {
         }
     }
 
-    /// Gives the warnings of a connect, without a bootstrap.
+    /// Gives the errors and warnings of a connect, without a bootstrap.
     pub(super) async fn report_differences(mut self) -> Result<(), Error> {
-        self.known.may_bootstrap = false;
-        let Established { view, seeds, .. } =
-            connect::establish(&mut self.known, &self.options, &self.registry).await?;
-        config_check::report(&self.config, &self.known, &view, &seeds, &self.registry);
-        Ok(())
+        let may_bootstrap = std::mem::take(&mut self.known.may_bootstrap);
+        let found = connect::establish(&mut self.known, &self.options, &self.registry).await?;
+        self.known.may_bootstrap = may_bootstrap;
+        check(&self.config, &self.known, &found)
     }
+}
+
+/// Refuses a configuration that is unsafe in the cluster, and warns about the other differences.
+fn check(config: &Config, known: &Knowledge, found: &Established) -> Result<(), Error> {
+    let Established {
+        view,
+        seeds,
+        members,
+    } = found;
+    (known.check_setup(view, seeds, members.as_deref())).map_err(ConfigError::from)?;
+    config_check::check_replicas(config, view)?;
+    config_check::report(config, known, view, seeds);
+    Ok(())
 }
 
 /// Returns true if calls should wait for `error` to pass, as for a failover or for another process

@@ -8,15 +8,13 @@ use std::time::Duration;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, enabled, field};
 
-use crate::config::url_settings::UrlProblem;
-#[cfg(feature = "redis")]
-use crate::config::{node_url::may_concern_safety, url_settings::resembles_setting};
 use crate::error::{Error, Loss, NodeCause, whole_millis};
 use crate::proto::lease::{Fence, Key};
 use crate::proto::membership::view::View;
 #[cfg(feature = "redis")]
 use crate::proto::node::message::NodeError;
 use crate::proto::node::message::ViewId;
+use crate::proto::redact::redact;
 use crate::runtime::executor::Executor;
 use crate::runtime::{helper, log_queue};
 use crate::telemetry::emit::{emit, site};
@@ -121,16 +119,6 @@ pub(crate) fn still_out(node: &str, address: &dyn fmt::Display, error: &NodeErro
 #[cfg(feature = "redis")]
 pub(crate) fn fields_ignored(address: &dyn fmt::Display, fields: &[&str]) {
     emit!(WARN, NODE, event = "fields_ignored", address = %Plain(address), fields = fields.join(", "), "the node's url has parameters that ringlock ignores");
-    for name in fields.iter().filter(|it| resembles_setting(it)) {
-        notice!(
-            "warning: the parameter {name} of {address} is ignored: check its spelling, or set it under [router] or in the builder"
-        );
-    }
-    for name in fields.iter().filter(|it| may_concern_safety(it)) {
-        notice!(
-            "warning: the parameter {name} of {address} is ignored: select TLS and the database as in rediss://host/3, and configure certificates under [tls]"
-        );
-    }
 }
 
 /// An operator's assertion cannot be true.
@@ -369,17 +357,23 @@ pub(crate) fn locked_out(view: ViewId, cause: &NodeCause) {
 pub(crate) fn mismatch(view: ViewId, differences: &str) {
     emit!(WARN, VIEW, event = "mismatch", %view, differences = %Plain(differences), "the cluster's topology differs from the configuration: using the cluster's");
     notice!(
-        "the cluster's topology differs from the configuration and overrides it (except for a key prefix): {differences}"
+        "the cluster's topology differs from the configuration and overrides it (except for a lower permit limit): {differences}"
     );
 }
 
 /// A setting in a URL has no effect, or should be removed.
-pub(crate) fn url_setting_problem(view: ViewId, problem: &UrlProblem) {
-    let UrlProblem { text, remedy, .. } = problem;
-    emit!(WARN, VIEW, event = "url_setting_problem", %view, "{text}: {remedy}");
-    if problem.is_notice {
-        notice!("warning: {text}: {remedy}");
-    }
+pub(crate) fn url_setting_problem(view: ViewId, problem: &str, remedy: &str) {
+    emit!(WARN, VIEW, event = "url_setting_problem", %view, "{problem}: {remedy}");
+    notice!("warning: {problem}: {remedy}");
+}
+
+/// A program has asked for fewer permits than the cluster already has for that prefix.
+pub(crate) fn higher_limit(prefix: &str, served: u16, own: u16) {
+    const REMEDY: &str = "lower it with `ringlock plan permits`, or ask for the cluster's limit";
+    emit!(WARN, VIEW, event = "higher_limit", prefix = %Plain(prefix), served, own, "the cluster already has a higher limit, which applies: {REMEDY}");
+    notice!(
+        "warning: the cluster already has {served} permits for {prefix:?}, and not {own}: {REMEDY}"
+    );
 }
 
 /// The key prefix is empty, but the layout does not exclude other lock clients.
@@ -397,7 +391,7 @@ pub(crate) fn stored_view_overridden(view: ViewId, differences: &str) {
 
 /// A process that may create a cluster names only some of the cluster's nodes.
 pub(crate) fn partial_node_list(view: ViewId, unlisted: &str) {
-    const RISK: &str = "if the listed servers restart empty, this process creates a second cluster on them and a key can have two holders: list all nodes, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
+    const RISK: &str = "if the listed servers restart empty, this process recreates the cluster without the others: list all nodes, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
     emit!(WARN, VIEW, event = "partial_node_list", %view, unlisted = %Plain(unlisted), "some nodes of the cluster are not listed; {RISK}");
     notice!("warning: the node list omits {unlisted}; {RISK}");
 }
@@ -409,28 +403,11 @@ pub(crate) fn short_max_ttl(view: ViewId, served: Duration, own: Duration) {
     notice!("warning: the cluster's max_ttl is {served:?} and this process's is {own:?}; {RISK}");
 }
 
-/// A process that may create a cluster is configured to continue after a data loss, and the
-/// cluster waits.
-pub(crate) fn would_continue(view: ViewId) {
-    const TEXT: &str = "the cluster has on_data_loss = \"wait\", and that applies; but if its servers lose their data, this process recreates it with \"continue\" at once, and a key can have two holders: remove the setting here, or run `ringlock plan on-data-loss continue`";
-    const THROWAWAY: &str = "on a throwaway server, use another database instead, or flush this one if its data is disposable";
-    emit!(WARN, VIEW, event = "would_continue", %view, "{TEXT}; {THROWAWAY}");
-    notice!("warning: {TEXT}; {THROWAWAY}");
-}
-
 /// A process that may create a cluster would create it with another key prefix.
 pub(crate) fn adopted_key_prefix(view: ViewId, served: &str) {
     const RISK: &str = "if the servers restart empty, this process recreates the cluster with another prefix and a key can have two holders: give it and the cluster the same key_prefix, or set init = \"never\" (RINGLOCK_INIT=never for the CLI; `ringlock init` ignores both)";
     emit!(WARN, VIEW, event = "adopted_key_prefix", %view, served = %Plain(served), "this process uses the cluster's key_prefix without having it configured; {RISK}");
     notice!("warning: the cluster's key_prefix \"{served}\" is not configured here; {RISK}");
-}
-
-/// The cluster has another key prefix than the one that this router was given.
-pub(crate) fn other_key_prefix(view: ViewId, served: &str, own: &str) {
-    emit!(ERROR, VIEW, event = "other_key_prefix", %view, served = %Plain(served), own = %Plain(own), "routers of this cluster use another key_prefix: they and this router do not exclude each other");
-    notice!(
-        "warning: the cluster's key_prefix is \"{served}\" and this process uses \"{own}\": processes with different prefixes do not exclude each other"
-    );
 }
 
 /// A node belongs to another cluster.
@@ -507,14 +484,14 @@ pub(crate) fn attempts(made: u32) {
     }
 }
 
-/// A text made safe for a log, whatever its origin: control characters, including
-/// line ends, are escaped.
+/// A text made safe for a log, whatever its origin: passwords are hidden, and control characters,
+/// including line ends, are escaped.
 pub(crate) struct Plain<T>(pub(crate) T);
 
 impl<T: fmt::Display> fmt::Display for Plain<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // With the source of the error.
-        write!(Escaping(f), "{:#}", self.0)
+        Escaping(f).write_str(&redact(&format!("{:#}", self.0)))
     }
 }
 

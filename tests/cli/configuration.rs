@@ -6,5 +6,6 @@ mod key_prefix;
 mod key_sharing;
 mod node_lists;
 mod permissions;
+mod refusals;
 mod sources;
 mod url_settings;

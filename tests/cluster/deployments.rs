@@ -281,7 +281,11 @@ async fn one_url_of_a_server_with_a_snapshot_leads_to_its_cluster() {
     });
     servers[0].shut_down();
     servers[0].spawn();
-    let router = by_urls(&urls[..1]).connect().await.unwrap();
+    let router = by_urls(&urls[..1])
+        .init(Init::Never)
+        .connect()
+        .await
+        .unwrap();
     assert_eq!(router.view().topology(), first.topology());
     drop(router);
 

@@ -218,13 +218,9 @@ async fn a_connect_ends_with_the_choices_while_the_server_keeps_evicting() {
 #[tokio::test(flavor = "multi_thread")]
 async fn evictions_count_in_a_cluster_that_waits_whatever_the_router_has_chosen() {
     let server = RedisServer::start_with(&VOLATILE);
-    let connect = |setting| {
-        builder(&[&server], setting, LONG_TTL)
-            .init(Init::Now)
-            .connect()
-    };
-    let first = connect(OnDataLoss::Wait).await.unwrap();
-    let second = connect(OnDataLoss::Continue).await.unwrap();
+    let connect = |setting, init| builder(&[&server], setting, LONG_TTL).init(init).connect();
+    let first = connect(OnDataLoss::Wait, Init::Now).await.unwrap();
+    let second = connect(OnDataLoss::Continue, Init::Never).await.unwrap();
     let held = hold_keys(&first).await;
     evict_all(&mut server.client());
     assert_eq!(count_overlaps(&held, &second).await, 0);

@@ -21,7 +21,9 @@ async fn an_address_leads_to_the_cluster_as_it_is() {
     let (_servers, urls, first) = named().await;
     let held = first.acquire(KEY).await.unwrap();
     for router in [
-        Router::connect(&*urls[1]).await.unwrap(),
+        Router::connect(format!("{}?init=never", urls[1]))
+            .await
+            .unwrap(),
         Router::connect(urls.join(",")).await.unwrap(),
         Router::connect(&urls[..2]).await.unwrap(),
         Router::connect(urls.clone()).await.unwrap(),
@@ -40,8 +42,9 @@ async fn a_server_that_lost_its_data_is_no_new_cluster() {
     servers[0].0.kill();
     servers[0].0.spawn();
     // The running router stores its view on the server, which leads to the other nodes.
-    let second = Router::connect(&*urls[0]).await.unwrap();
-    assert_eq!(second.view().topology(), first.view().topology());
+    let error = Router::connect(&*urls[0]).await.unwrap_err();
+    assert!(error.to_string().contains(&urls.join(",")), "{error}");
+    drop(first.acquire(KEY).await.unwrap());
 }
 
 /// It has waited for a moment when another process marks the server. That one waits for as

@@ -138,7 +138,7 @@ async fn control_with_the_default_prefix_jobs_overlap() {
 #[tokio::test]
 async fn control_with_one_replica_jobs_overlap() {
     assert_ne!(
-        from_rslock(|urls| Router::connect_lazy(urls.join(",") + "&key_prefix=")).await,
+        from_rslock(|urls| Router::connect_lazy(urls.join(",") + "&key_prefix=&replicas=1")).await,
         0
     );
 }
@@ -167,7 +167,8 @@ async fn from_set_nx_no_jobs_overlap() {
 #[tokio::test]
 async fn the_ported_code_refuses_a_cluster_from_a_sharded_trial() {
     let (_servers, urls) = servers(3);
-    Router::connect(urls.join(",") + "&init=now").await.unwrap();
+    let trial = urls.join(",") + "&init=now&key_prefix=&replicas=1";
+    Router::connect(trial).await.unwrap();
     let error = after_rslock::connect(&urls)
         .unwrap()
         .acquire("a")

@@ -94,7 +94,11 @@ async fn sockets_with_odd_names() {
     router.shutdown().await;
     // Each of them finds the two others by the view alone.
     for (name, url) in nodes() {
-        let router = builder().replicas(1).node(name, url).connect();
+        let router = builder()
+            .replicas(1)
+            .init(Init::Never)
+            .node(name, url)
+            .connect();
         let router = router.await.expect(url);
         let guard = router.acquire("k").await.expect(url);
         assert_eq!(guard.release().await.unwrap(), Released::InTime, "{url}");

@@ -328,3 +328,14 @@ fn only_a_change_that_adds_finishes_at_once_and_none_breaks_a_claim() {
         println!("{scenario:?}: {} states", checker.unique_state_count());
     }
 }
+
+/// A router lowers a limit in one vote (P12). Only the clients of the old view are late to obey.
+#[test]
+fn a_lower_limit_in_one_vote_gives_no_permit_two_holders() {
+    for Scenario(from, to) in [LOWER_LIMIT, HIDDEN_LIMIT] {
+        let (from, to, mutant) = (topology(from), topology(to), Some(Mutant::AnyChangeAdds));
+        let checker = Explored { from, to, mutant }.checker().spawn_bfs().join();
+        checker.assert_any_discovery("finished at once");
+        checker.assert_no_discovery("S1 one holder of each");
+    }
+}

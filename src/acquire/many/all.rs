@@ -220,10 +220,10 @@ impl Call for AcquireAll {
             0 => return Err(Error::NoKeys),
             given => check_count(given)?,
         }
-        if let Some(key) = self.shared.first() {
-            self.each.check_shared(key)?;
-        }
         let limits = self.each.limits()?;
+        if let Some(key) = self.shared.first() {
+            self.each.check_shared(key, &limits).await?;
+        }
         let call = AcquireAllCall {
             limits,
             reader: self.each.clone().shared(),

@@ -52,6 +52,13 @@ pub(super) struct Refused {
 /// The result of an attempt, or an error that waiting cannot cure.
 pub(super) type Attempted<T> = Result<Result<T, Refused>, Error>;
 
+/// Returns how many permits of the semaphore `key` this router may use (Q1, P12).
+pub(super) fn limit_of(view_nodes: &ViewNodes, key: Key) -> Result<u16, Error> {
+    let permits = view_nodes.additions.lock().permits(&view_nodes.view, &key);
+    let permits = permits.map_err(|_| view_nodes.pending_error())?;
+    permits.ok_or(Error::NoPermits { key })
+}
+
 /// Attempts for one call, or for the callers of a lane.
 pub(super) trait Taker {
     type Taken;
@@ -190,10 +197,9 @@ impl AcquirePermitCall {
     pub(super) fn limit(&self, view_nodes: &ViewNodes) -> Result<u16, Error> {
         self.each.leases.lifecycle().check()?;
         let (key, weight) = (self.semaphore.clone(), self.weight);
-        match view_nodes.view.permits(&key) {
-            None => Err(Error::NoPermits { key }),
-            Some(permits) if (1..=permits).contains(&weight) => Ok(permits),
-            Some(permits) => Err(Error::Weight {
+        match limit_of(view_nodes, key.clone())? {
+            permits if (1..=permits).contains(&weight) => Ok(permits),
+            permits => Err(Error::Weight {
                 key,
                 weight,
                 permits,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use console::style;
+use ringlock::proto::redact::redact;
 use serde::{Serialize, Serializer};
 
 use crate::output::Failure;
@@ -180,9 +181,9 @@ impl Report {
         self.verdict = self.verdict.max(verdict);
         self.checks.push(Check {
             check,
-            node: node.map(Into::into),
+            node: node.map(|it| redact(it).into()),
             verdict,
-            detail,
+            detail: redact(&detail).into(),
             remedy,
         });
     }

@@ -42,8 +42,9 @@ pub(crate) async fn connect(config: Config) -> Result<Router, Failure> {
 /// now, but would use `config` after a data loss (D12).
 pub(crate) async fn warn_if_outdated(config: Config, output: Output) {
     // The command itself reports an outage.
-    if let Err(error @ (Error::TopologyMismatch { .. } | Error::LessSafe { .. })) =
-        RouterBuilder::from(config).report_differences().await
+    if let Err(
+        error @ (Error::TopologyMismatch { .. } | Error::LessSafe { .. } | Error::Config(_)),
+    ) = RouterBuilder::from(config).report_differences().await
     {
         output.note(&format!("ringlock: warning: {error}"));
     }

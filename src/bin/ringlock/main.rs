@@ -30,6 +30,7 @@ use commands::{
 use config_source::{ConfigSource, SourceOptions};
 use console::Term;
 use output::{Exit, Failure, Format, FormatOptions, Output, exit_codes};
+use ringlock::proto::redact::redact;
 use table::fold;
 
 /// Distributed locks over many Redis nodes.
@@ -178,9 +179,10 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
 /// Reports what is wrong with the command line, or prints the requested help.
 fn report_usage_error(error: &clap::Error) -> ExitCode {
     let format = intended_format();
-    if error.use_stderr() && format != Format::Table {
-        let message = error.to_string();
-        let message = message.trim().trim_start_matches("error: ");
+    let text = error.to_string();
+    // clap's own output has colors, but repeats an argument with its password.
+    if error.use_stderr() && (format != Format::Table || redact(&text) != text) {
+        let message = text.trim().trim_start_matches("error: ");
         return Output { format }.fail(&Failure::new(Exit::Usage, message));
     }
     // There is nowhere left to report this failure.

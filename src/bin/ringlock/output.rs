@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use console::{Term, style};
+use ringlock::proto::escape::for_display;
+use ringlock::proto::redact::redact;
 use ringlock::{Cause, ConfigError, Error};
 use serde::Serialize;
 
@@ -144,6 +146,9 @@ impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
         let failure = Self::new(Exit::Usage, format!("{error:#}"));
         match error {
+            ConfigError::Conflict {
+                problem, remedy, ..
+            } => Self::new(Exit::Usage, problem).next(remedy),
             ConfigError::File { error, .. } if error.kind() != io::ErrorKind::InvalidData => {
                 failure.next("specify the file with --config, or in RINGLOCK_CONFIG")
             }
@@ -368,15 +373,13 @@ impl Output {
     /// Prints a human-readable note on stderr.
     pub(crate) fn note(self, text: &str) {
         if !self.is_structured() {
-            let text = fold(text.trim_end(), &Term::stderr());
-            // There is nowhere left to report this failure.
-            let _ = writeln!(io::stderr(), "{text}");
+            eprint_line(&fold(&redact(text), &Term::stderr()));
         }
     }
 
     /// Reports a lasting problem of a command that keeps running, on stderr and in every format.
     pub(crate) fn warn(self, text: &str) {
-        let report = serde_json::json!({ "warning": text });
+        let report = serde_json::json!({ "warning": redact(text) });
         let document = match self.format {
             Format::Json => report.to_string(),
             // The separator keeps later reports apart.
@@ -385,7 +388,7 @@ impl Output {
                 return self.note(&format!("ringlock: warning: {text}"));
             }
         };
-        let _ = writeln!(io::stderr(), "{document}");
+        eprint_line(&document);
     }
 
     /// Reports a failure on stderr.
@@ -397,6 +400,8 @@ impl Output {
             code,
         } = failure;
         let exit_code = code.unwrap_or(*exit as u8);
+        // An error may repeat any argument, and often ends up in mail or a CI log.
+        let (message, next) = (&redact(message), next.as_deref().map(redact));
         let reported = ErrorReport {
             error: message,
             next: next.as_deref(),
@@ -414,28 +419,19 @@ impl Output {
             let text = format!("{error} {message}{}", next.collect::<String>());
             fold(&text, &Term::stderr())
         });
-        // There is nowhere left to report this failure.
-        let _ = writeln!(io::stderr(), "{}", text.trim_end());
+        eprint_line(&text);
         exit_code.into()
     }
 }
 
-/// Converts bytes to printable text, escaping control, invisible and bidirectional formatting
-/// characters, and invalid UTF-8.
+fn eprint_line(text: &str) {
+    // There is nowhere left to report this failure.
+    let _ = writeln!(io::stderr(), "{}", text.trim_end());
+}
+
+/// Converts bytes of any length to text [for display](for_display).
 pub(crate) fn printable(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for char in chunk.valid().chars() {
-            match char {
-                ' '..='~' => text.push(char),
-                _ => text.extend(char.escape_debug()),
-            }
-        }
-        for byte in chunk.invalid() {
-            let _ = write!(text, "\\x{byte:02x}");
-        }
-    }
-    text
+    for_display(bytes, usize::MAX)
 }
 
 /// Formats a duration with millisecond precision.

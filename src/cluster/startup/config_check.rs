@@ -1,8 +1,8 @@
 //! Comparing a router's configuration with the view of its cluster.
 
-use crate::cluster::registry::NodeRegistry;
 use crate::config::{Config, Init};
 use crate::error::Error;
+use crate::proto::membership::cluster_name::encode_key_prefix;
 use crate::proto::membership::decision::{Knowledge, Poll};
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::topology::Node;
@@ -18,15 +18,15 @@ pub(crate) fn report_override(stored: &View, started: &View) {
     }
 }
 
-/// Refuses fewer replicas than the code has set for a list of URLs, which is not otherwise compared.
-pub(crate) fn check_min_replicas(config: &Config, view: &View) -> Result<(), Error> {
-    let (required, served) = (config.min_replicas, view.target().replicas);
+/// Refuses fewer replicas than are stated beside a list of URLs, which is not otherwise compared.
+pub(crate) fn check_replicas(config: &Config, view: &View) -> Result<(), Error> {
+    let (required, served) = (config.router.replicas, view.target().replicas);
     if config.url_settings.is_none() || served >= required {
         return Ok(());
     }
     Err(Error::LessSafe {
         serving: view.id(),
-        differences: format!("replicas is {served} in the cluster and {required} in the code"),
+        differences: format!("replicas is {served} in the cluster and {required} here"),
         remedy: format!(
             "run `ringlock plan replicas {required} --out plan.json`, then `ringlock apply plan.json`"
         ),
@@ -34,19 +34,12 @@ pub(crate) fn check_min_replicas(config: &Config, view: &View) -> Result<(), Err
 }
 
 /// Warns about the differences that the router accepts.
-pub(crate) fn report(
-    config: &Config,
-    known: &Knowledge,
-    view: &View,
-    polled: &Poll,
-    registry: &NodeRegistry,
-) {
-    let (seeds, prefix) = (registry.seeds(), registry.key_prefix());
-    let target = view.target();
-    for problem in config.url_problems(target) {
-        events::url_setting_problem(view.id(), &problem);
+pub(crate) fn report(config: &Config, known: &Knowledge, view: &View, seeds: &Poll) {
+    let (target, prefix) = (view.target(), known.configured.key_prefix());
+    for (problem, remedy) in config.url_setting_problems(target) {
+        events::url_setting_problem(view.id(), &problem, remedy);
     }
-    if prefix.is_empty()
+    if prefix == Some("")
         && let Some((problem, remedy)) = Config::key_sharing_problem(target)
     {
         events::keys_not_shared(view.id(), &problem, &remedy);
@@ -55,43 +48,30 @@ pub(crate) fn report(
     if let Some(differences) = known.mismatch(view).filter(|_| !known.is_for_force) {
         events::mismatch(view.id(), &differences);
     }
-    // D17. Applications may share a cluster under different prefixes on purpose.
-    if let Some((served, own)) = view
-        .topology()
-        .key_prefix()
-        .zip(known.configured.key_prefix())
-        && served != own
-    {
-        events::other_key_prefix(view.id(), served, own);
-    }
     if config.router.init == Init::Never {
         return;
     }
     // D12: empty servers cannot supply the prefix.
-    if prefix != config.router.key_prefix {
+    if prefix != Some(&encode_key_prefix(&config.router.key_prefix)) {
         events::adopted_key_prefix(view.id(), view.topology().key_prefix().unwrap_or_default());
-    }
-    // D12: on empty servers, this process would create a cluster with `on_data_loss = "continue"`.
-    if known.configured.on_data_loss() != view.on_data_loss() {
-        events::would_continue(view.id());
     }
     // A file's `max_ttl` is reported as a mismatch.
     let (own, served) = (known.configured.max_ttl(), view.topology().max_ttl());
     if waits_after_loss(view) && config.only_seeds && own < served {
         events::short_max_ttl(view.id(), served, own);
     }
-    // D12: if the listed servers restart empty while no router runs, this process would create
-    // a second cluster on them.
+    // D12: if the listed servers restart empty while no router runs, this process would recreate
+    // the cluster without the others.
     let is_listed = |node: &&Node| {
-        let mut seeds = seeds.iter();
-        seeds.any(|seed| *seed.name == node.name || seed.node.address() == node.address)
+        let mut seeds = seeds.servers.iter();
+        seeds.any(|seed| *seed.name == node.name || seed.address == node.address)
     };
     let nodes = &view.topology().nodes;
     let unlisted: Vec<&str> = (nodes.iter().filter(|node| !is_listed(node)))
         .map(|node| node.name.as_str())
         .collect();
     // A URL that does not answer may lead to any of the nodes.
-    let is_short = seeds.len() < nodes.len() + polled.retired(view);
+    let is_short = seeds.servers.len() < nodes.len() + seeds.retired(view);
     if !unlisted.is_empty() && is_short && !known.is_for_force {
         events::partial_node_list(view.id(), &unlisted.join(", "));
     }

@@ -18,7 +18,7 @@ pub(super) fn socket_path(encoded: &str) -> Result<PathBuf, String> {
 #[cfg(windows)]
 pub(super) fn socket_path(_: &str) -> Result<PathBuf, String> {
     Err(
-        "names a Unix socket, which ringlock does not support on Windows: use redis://host:port"
+        "names a Unix socket, which ringlock does not support on Windows: use redis://127.0.0.1:6379"
             .into(),
     )
 }

@@ -417,6 +417,14 @@ impl Inspector<'_> {
         Ok(())
     }
 
+    /// Returns the first denial of the commands of read locks. Changes nothing.
+    #[doc(hidden)]
+    pub async fn reader_denial(&mut self) -> Result<Option<NodeError>, NodeError> {
+        let key = self.server.state("probe");
+        self.with(async |exchange| exchange.reader_denial(&key).await)
+            .await
+    }
+
     /// Returns the reason that the server currently rejects writes, without writing anything.
     /// Returns `None` if the server accepts writes, or if the user has no write permission.
     ///
@@ -541,12 +549,7 @@ impl Inspector<'_> {
         let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
         let user = encoded(address.username.as_deref().unwrap_or("default"));
         let password = match &address.password {
-            Some(password) => Some(encoded(
-                &password
-                    .logins(&password.get().ok()?, None)
-                    .first()?
-                    .password,
-            )),
+            Some(password) => Some(encoded(&password.get().ok()?)),
             None => None,
         };
         let database = address.database;

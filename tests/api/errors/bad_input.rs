@@ -86,9 +86,8 @@ async fn keys() {
         assert_reported!(router.route("").unwrap_err(), Error::Key(_), ["empty"]);
         drop(prompt(router.try_acquire([b'x'; 1024])).await.unwrap());
 
-        let bare = cluster
-            .builder()
-            .configure(|config| config.router.key_prefix = String::new());
+        let cluster = Cluster::start(arm, 1);
+        let bare = cluster.builder().key_prefix("");
         let router = prompt(bare.connect()).await.unwrap();
         for key in ["ringlock!", "ringlock!m", "ringlock!\u{fc}"] {
             let refused = prompt(router.try_acquire(key)).await.unwrap_err();

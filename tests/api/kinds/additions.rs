@@ -2,8 +2,9 @@
 
 use futures_util::future::join_all;
 use ringlock::rebalancer::Phase;
-use ringlock::{Change, Error, Init, OnMismatch, Router, RouterBuilder, blocking};
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, RENEWED_TTL, ms};
+use ringlock::{Change, Error, Init, OnDataLoss, OnMismatch, Router, RouterBuilder, blocking};
+use ringlock_test_support::proxy::{Mode, Proxy};
+use ringlock_test_support::{ARMS, Arm, Cluster, KEY, RENEWED_TTL, TestNode, ms};
 
 fn builder(cluster: &Cluster) -> RouterBuilder {
     cluster
@@ -87,7 +88,7 @@ async fn an_existing_limit_stays_and_bad_arguments_fail_even_then() {
     let router = Router::in_memory(1).await.unwrap();
     router.ensure_permits("api/", 5).await.unwrap();
     let view = router.view().id();
-    for (prefix, permits) in [("api/", 9), ("api/", 1), ("api/mail", 1)] {
+    for (prefix, permits) in [("api/", 9), ("api/", 1)] {
         assert_eq!(router.ensure_permits(prefix, permits).await.unwrap(), 5);
     }
     for (prefix, permits) in [("", 1), ("api/", 0), ("other/", u16::MAX)] {
@@ -95,6 +96,113 @@ async fn an_existing_limit_stays_and_bad_arguments_fail_even_then() {
         assert!(matches!(error, Error::Config(_)), "{error:?}");
     }
     assert_eq!(router.view().id(), view);
+}
+
+/// Returns how many permits of the semaphore `name` the router can hold at once.
+async fn capacity(router: &Router, name: &str) -> usize {
+    let mut held = vec![router.permits(name).acquire().await.unwrap()];
+    while let Ok(permit) = router.permits(name).try_acquire().await {
+        held.push(permit);
+    }
+    join_all(held.into_iter().map(|it| it.release()))
+        .await
+        .len()
+}
+
+#[tokio::test]
+async fn a_longer_prefix_gets_its_own_limit_in_any_order() {
+    for (arm, is_reversed) in ARMS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let cluster = Cluster::start(arm, 1);
+        let router = builder(&cluster).connect().await.unwrap();
+        let mut limits = [("t/1", 4), ("t/12", 2), ("t/13", 6)];
+        if is_reversed {
+            limits.reverse();
+        }
+        for (prefix, permits) in limits {
+            assert_eq!(
+                router.ensure_permits(prefix, permits).await.unwrap(),
+                permits
+            );
+        }
+        for (prefix, permits) in limits {
+            assert_eq!(capacity(&router, prefix).await, usize::from(permits));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_router_keeps_to_a_lower_limit_in_its_builder() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let first = builder(&cluster)
+        .permits("api/", 5)
+        .connect()
+        .await
+        .unwrap();
+    let second = builder(&cluster)
+        .permits("api/", 2)
+        .connect()
+        .await
+        .unwrap();
+    assert_eq!(second.ensure_permits("api/", 9).await.unwrap(), 2);
+    assert_eq!(capacity(&second, "api/x").await, 2);
+    assert_eq!(capacity(&first, "api/x").await, 5);
+}
+
+#[tokio::test]
+async fn calls_wait_until_a_router_has_restored_what_another_process_lacks() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let link = Proxy::in_mode(socket(&cluster), Mode::Pass);
+    let service = Router::builder().on_data_loss(OnDataLoss::Continue);
+    let service = service.node("a", link.url()).connect().await.unwrap();
+    service.ensure_shared_leases().await.unwrap();
+    for prefix in ["api/bank", "mail/"] {
+        service.ensure_permits(prefix, 2).await.unwrap();
+    }
+
+    link.set(Mode::Cut);
+    cluster.forget();
+    let other = builder(&cluster).on_data_loss(OnDataLoss::Continue);
+    let other = other.connect().await.unwrap();
+    for prefix in ["api/", "mail/"] {
+        assert_eq!(other.ensure_permits(prefix, 5).await.unwrap(), 5);
+    }
+    link.set(Mode::Pass);
+    drop(service.acquire("first").await.unwrap());
+    let reader = service.acquire(KEY).shared().into_future();
+    let (bank, mail) = (capacity(&service, "api/bank"), capacity(&service, "mail/"));
+    let (reader, bank, mail) = tokio::join!(reader, bank, mail);
+    assert_eq!((reader.is_ok(), bank, mail), (true, 2, 2));
+}
+
+fn socket(cluster: &Cluster) -> std::path::PathBuf {
+    match &cluster.nodes[0] {
+        TestNode::Redis(server) => server.socket(),
+        TestNode::Memory(_) => unreachable!("the cluster has real servers"),
+    }
+}
+
+#[tokio::test]
+async fn on_a_lazy_router_additions_and_their_calls_outlast_the_first_wait() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    cluster.forget();
+    // Longer than the least time that an addition waits.
+    let builder = builder(&cluster).init(Init::Wait).max_ttl(ms(6_000));
+    let router = builder
+        .configure(|it| it.router.wait = ms(0))
+        .connect_lazy()
+        .unwrap();
+    let (limit, shared, permit, reader) = tokio::join!(
+        router.ensure_permits("api/", 4),
+        router.ensure_shared_leases(),
+        router
+            .permits("api/x")
+            .acquire()
+            .wait(ms(60_000))
+            .into_future(),
+        router.acquire(KEY).shared().wait(ms(60_000)).into_future(),
+    );
+    assert_eq!(limit.unwrap(), 4);
+    drop((shared.unwrap(), permit.unwrap(), reader.unwrap()));
 }
 
 #[tokio::test]

@@ -130,11 +130,11 @@ fn the_cluster_may_know_its_nodes_by_other_names() {
 /// A program without a subscriber for `tracing` hears of every other difference.
 #[test]
 fn other_differences_are_printed_to_stderr() {
-    let testbed = Testbed::short(2, 2, 1);
-    testbed.configure(&testbed.urls()[..1], 1, SHORT);
+    let testbed = Testbed::short(3, 3, 1);
+    testbed.configure(&testbed.urls()[..2], 1, SHORT);
     let run = testbed.locks("k");
     assert_eq!(run.code, 0, "{run:?}");
-    let told = "node b is in the cluster but not in the configuration";
+    let told = "node c is in the cluster but not in the configuration";
     assert!(run.stderr.contains(told), "{run:?}");
     // Addresses only say where the cluster is.
     let nodes = testbed.urls().remove(0);
@@ -221,11 +221,11 @@ fn init_fails_if_another_process_creates_the_cluster_with_another_key_prefix() {
     init.signal(Signal::CONT);
     let run = init.end();
     assert!(
-        run.code == 3 && run.stderr.contains("Changing the key prefix"),
+        run.code == 2 && run.stderr.contains("Changing the key prefix"),
         "{run:?}"
     );
-    let (human, _) = testbed.both(&["status"], 0);
-    assert!(human.contains("do not exclude each other"), "{human}");
+    let run = testbed.run(&["status"]);
+    assert!(run.stderr.contains("do not exclude each other"), "{run:?}");
     let (human, _) = testbed.both(&["doctor"], 4);
     assert!(human.contains("Changing the key prefix"), "{human}");
 }

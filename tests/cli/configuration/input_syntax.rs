@@ -40,8 +40,8 @@ fn a_password_may_have_any_character() {
             &[(&host, "a?b#c@d:e%f+g&h i"), (&socket, "a?b#c@d:e%f+g&h i")],
         ),
         ("ab%41cd", &[(&host, "ab%41cd"), (&socket, "ab%41cd")]),
-        // Escaped for a url, also where the variable is only the password.
-        ("a/b", &[(&whole, &url), (&host, "a%2Fb"), (&host, "a/b\n")]),
+        // A variable with the whole URL has the password escaped.
+        ("a/b", &[(&whole, &url), (&host, "a/b\n")]),
     ] {
         let rule = format!(">{password}");
         testbed.servers[0].set_user("bob", &["reset", "on", &rule, "~*", "&*", "+@all"]);
@@ -49,6 +49,7 @@ fn a_password_may_have_any_character() {
             let run = testbed.log_in(url, value);
             assert_eq!((run.code, &*run.stderr), (0, ""), "{url} {value}");
         }
+        assert_eq!(testbed.log_in(&host, "a%2Fb").code, 3);
         let run = testbed.log_in(&host, "another");
         assert!(run.code == 3 && run.stderr.contains("WRONGPASS"), "{run:?}");
         assert!(!run.stderr.contains("another"), "{run:?}");
@@ -89,19 +90,19 @@ fn a_route_is_calculated_for_the_largest_cluster() {
 #[test]
 fn a_duration_without_a_clear_unit_is_refused_everywhere() {
     let testbed = Testbed::from_servers(Vec::new(), 1);
-    for (arguments, advice) in [
-        (
-            &["exec", "k", "--ttl", "5M", "--", "true"][..],
-            "write \"5m\"",
-        ),
-        (&["plan", "max-ttl", "30"], "write \"30s\""),
-        (&["plan", "view-lease", "1M"], "write \"1m\""),
-        (&["resume", "--patience", "30"], "write \"30s\""),
-        (&["top", "--every", "2S"], "write \"2s\""),
-        (&["status", "--hot", "--for", "3"], "write \"3s\""),
+    for arguments in [
+        &["exec", "k", "--ttl", "5M", "--", "true"][..],
+        &["plan", "max-ttl", "30"],
+        &["plan", "view-lease", "1M"],
+        &["resume", "--patience", "30"],
+        &["top", "--every", "2S"],
+        &["status", "--hot", "--for", "3"],
     ] {
         let run = testbed.offline(arguments);
-        assert!(run.code == 2 && run.stderr.contains(advice), "{run:?}");
+        assert!(
+            run.code == 2 && run.stderr.contains("lowercase unit"),
+            "{run:?}"
+        );
     }
 }
 

@@ -56,33 +56,12 @@ fn the_default_prefix_adopts_the_clusters_by_file_and_by_url() {
 }
 
 #[test]
-fn another_configured_prefix_is_kept_with_a_warning() {
-    let testbed = cluster("lock/");
-    testbed.configure(
-        &testbed.urls(),
-        1,
-        &format!("{SHORT}\nkey_prefix = \"other/\""),
-    );
-    assert_eq!(testbed.run(&["locks", "-o", "name"]).stdout, "");
-    let run = testbed.run(&["exec", "job", "--", "true"]);
-    assert_eq!(run.code, 0, "{run:?}");
-    for part in ["do not exclude each other", "lock/", "other/"] {
-        assert!(run.stderr.contains(part), "{run:?}");
-    }
-    let (doctor, _) = testbed.both(&["doctor"], 4);
-    assert!(
-        doctor.contains("FAIL topology: router.key_prefix"),
-        "{doctor}"
-    );
-}
-
-#[test]
 fn a_prefix_too_long_for_the_view_must_be_configured() {
     let testbed = cluster(&"p".repeat(300));
     assert_eq!(testbed.run(&["locks", "-o", "name"]).stdout, "job\n");
     let run = testbed.run(&["locks", "--nodes", &testbed.urls()[0]]);
-    assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.stderr.contains("set key_prefix in a file"), "{run:?}");
+    assert_eq!(run.code, 2, "{run:?}");
+    assert!(run.stderr.contains("set the whole key_prefix"), "{run:?}");
 }
 
 /// Rewrites the server's view as an earlier version's bootstrap leaves it, and `age` epochs lower.
@@ -111,7 +90,9 @@ fn the_prefix_is_adopted_through_a_drained_node_whose_view_has_none() {
         .exec(&mut testbed.servers[0].client())
         .unwrap();
     let drained = testbed.servers[1].url();
-    let run = testbed.shell(&format!("ringlock --nodes {drained} exec -n job -- true"));
+    let run = testbed.shell(&format!(
+        "ringlock --nodes {drained} exec --no-init -n job -- true"
+    ));
     assert_eq!(run.code, 6, "{run:?}");
 }
 
@@ -138,7 +119,10 @@ fn the_prefix_of_a_drained_node_does_not_outlive_its_cluster() {
         redis::Cmd::pset_ex(format!("{prefix}job"), TOKEN, 600_000)
             .exec(&mut member.client())
             .unwrap();
-        let run = testbed.shell(&format!("ringlock --nodes {} exec -n job -- true", urls[1]));
+        let run = testbed.shell(&format!(
+            "ringlock --nodes {} exec --no-init -n job -- true",
+            urls[1]
+        ));
         assert_eq!(run.code, 6, "{run:?}");
         let run = testbed.run(&["locks", "-o", "name", "--nodes", &urls[1]]);
         assert_eq!(run.stdout, "job\n", "{run:?}");

@@ -93,7 +93,7 @@ fn exec_and_elect_warn_of_a_partial_list_until_a_remedy_is_applied() {
             assert_eq!(run.code, 0, "{run:?}");
             run.stderr
         };
-        let warning = stderr(&["--nodes", &urls[0]]);
+        let warning = stderr(&["--nodes", &urls[..2].join(",")]);
         for remedy in ["list all nodes", "RINGLOCK_INIT=never"] {
             assert!(warning.contains(remedy), "{command}: {warning:?}");
         }
@@ -112,7 +112,8 @@ fn init_warns_of_a_partial_list_while_the_cluster_is_healthy() {
         run.stderr
     };
     let warning = stderr(&urls[0]);
-    assert!(warning.contains("omits b, c"), "{warning:?}");
+    assert!(warning.contains("no majority"), "{warning:?}");
+    assert!(stderr(&urls[..2].join(",")).contains("omits c"));
     assert_eq!(stderr(&urls.join(",")), "");
 }
 
@@ -121,7 +122,7 @@ fn readmit_warns_of_an_outdated_file_while_the_cluster_is_healthy() {
     let testbed = Testbed::with_times(2, 2, 1, "max_ttl = \"2s\"");
     assert_eq!(testbed.run(&["readmit", "--wait"]).stderr, "");
     for (nodes, settings, expected) in [
-        (1, "max_ttl = \"2s\"", "omits b"),
+        (1, "max_ttl = \"2s\"", "no majority"),
         (2, "max_ttl = \"1s\"", "max_ttl is 2s"),
         (
             2,

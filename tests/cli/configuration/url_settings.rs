@@ -41,12 +41,11 @@ fn an_existing_cluster_keeps_its_values_with_a_warning() {
     let (testbed, url) = server();
     testbed.both(&["--nodes", &url, "init", "--now"], 0);
     testbed.set(0, "job", TOKEN, 600_000);
-    let url =
-        format!("{url}?key_prefix=app:&replicas=3&max_ttl=1m&view_lease=1s&namespace=x&pool=4");
+    let url = format!("{url}?max_ttl=1m&view_lease=1s&namespace=x&pool=4");
     let run = try_job(&testbed, &url);
     assert_eq!(run.code, 6, "{run:?}");
-    let (doctor, _) = testbed.both(&["--nodes", &url, "doctor"], 4);
-    for name in ["key_prefix", "replicas", "max_ttl", "view_lease"] {
+    let (doctor, _) = testbed.both(&["--nodes", &url, "doctor"], 0);
+    for name in ["max_ttl", "view_lease"] {
         let warning = format!("{name} is set to");
         assert!(
             run.stderr.contains(&warning) && doctor.contains(&warning),
@@ -63,11 +62,14 @@ fn an_existing_cluster_keeps_its_values_with_a_warning() {
 }
 
 #[test]
-fn a_setting_in_the_url_of_a_file_gets_a_warning() {
+fn a_setting_in_the_url_of_a_file_is_refused() {
     let (testbed, url) = server();
     testbed.configure(&[format!("{url}?key_prefix=")], 1, "");
     let run = testbed.run(&["exec", "job", "--", "true"]);
-    assert!(run.stderr.contains("under [router]"), "{run:?}");
+    assert!(
+        run.code == 2 && run.stderr.contains("set it there"),
+        "{run:?}"
+    );
 }
 
 /// Cron mails whatever a job prints.
@@ -75,16 +77,13 @@ fn a_setting_in_the_url_of_a_file_gets_a_warning() {
 fn shared_leases_that_do_not_apply_concern_only_read_locks() {
     let (testbed, url) = server();
     testbed.both(&["--nodes", &url, "init", "--now"], 0);
-    for query in ["shared_leases=true", "shared_leases=yes", "sharedLeases=1"] {
-        let url = format!("{url}?{query}");
-        let run = try_job(&testbed, &url);
-        assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
-        let run = testbed.run(&["--nodes", &url, "exec", "--shared", "doc", "--", "true"]);
-        assert!(run.stderr.contains("plan shared-leases on"), "{run:?}");
-        let doctor = testbed.run(&["--nodes", &url, "doctor"]).stdout;
-        let (name, _) = query.split_once('=').unwrap();
-        assert!(doctor.contains(name), "{doctor}");
-    }
+    let url = format!("{url}?shared_leases=true");
+    let run = try_job(&testbed, &url);
+    assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
+    let run = testbed.run(&["--nodes", &url, "exec", "--shared", "doc", "--", "true"]);
+    assert!(run.stderr.contains("plan shared-leases on"), "{run:?}");
+    let doctor = testbed.run(&["--nodes", &url, "doctor"]).stdout;
+    assert!(doctor.contains("shared_leases is set"), "{doctor}");
 }
 
 #[test]
@@ -97,35 +96,16 @@ fn the_advice_at_a_first_start_works_as_printed() {
 }
 
 #[test]
-fn an_empty_prefix_applies_after_a_trial_with_the_default_one() {
-    let (testbed, url) = server();
-    testbed.both(&["--nodes", &url, "init", "--now"], 0);
-    redis::Cmd::set_ex("job", "old client", 600)
-        .exec(&mut testbed.servers[0].client())
-        .unwrap();
-    let url = format!("{url}?key_prefix=");
-    let run = try_job(&testbed, &url);
-    assert!(
-        run.code == 6 && run.stderr.contains("do not exclude each other"),
-        "{run:?}"
-    );
-    assert_eq!(
-        testbed.both(&["--nodes", &url, "locks"], 0).1["skipped_entries"],
-        1
-    );
-}
-
-#[test]
 fn the_database_and_tls_parameters_of_other_clients_are_never_dropped_silently() {
     let (testbed, url) = server();
     for (rest, code, text) in [
-        ("?dbindex=2", 2, "database 0"),
-        ("/1?pool=4;defaultDatabase=2", 2, "database 1"),
-        ("?parameters%5Bdatabase%5D=2", 2, "database 0"),
-        ("?dbindex=0&scheme=tcp", 0, ""),
-        ("/2?dbindex=2", 0, ""),
-        ("?scheme=tls&connect_timeout=1s", 3, "can be reached"),
-        ("?ssl[cafile]=ca.pem", 0, "parameter ssl of"),
+        ("?dbindex=2", 2, "may select a database"),
+        ("/1?pool=4;defaultDatabase=2", 2, "separate them with &"),
+        ("?parameters%5Bdatabase%5D=2", 2, "may select a database"),
+        ("?scheme=tls", 2, "write rediss://"),
+        ("?ssl[cafile]=ca.pem", 2, "write rediss://"),
+        ("?ssl=true&connect_timeout=1s", 3, "can be reached"),
+        ("?ssl=false&pool=4&family=0", 0, ""),
     ] {
         let run = try_job(&testbed, &format!("{url}{rest}&on_data_loss=continue"));
         assert!(
@@ -194,7 +174,7 @@ fn the_advice_for_a_throwaway_server_ends_its_waits() {
         0,
     );
     let run = try_job(&testbed, &format!("{url}?on_data_loss=continue"));
-    assert!(run.stderr.contains("use another database"), "{run:?}");
+    assert!(run.stderr.contains("use an empty database"), "{run:?}");
     for _ in 0..2 {
         crate::support::servers::restart_with_data(&mut testbed.servers[0]);
         let run = try_job(&testbed, &format!("{url}/1?on_data_loss=continue"));

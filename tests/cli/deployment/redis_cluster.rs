@@ -66,7 +66,12 @@ fn a_redis_cluster_becomes_nodes() {
     cluster.kill(0);
     let tag = cluster.tags(1).next().unwrap();
     let node = nodes.iter().find(|node| node["name"] == *tag).unwrap();
-    let by_one = ["exec", "--nodes", node["url"].as_str().unwrap()];
+    let by_one = [
+        "exec",
+        "--no-init",
+        "--nodes",
+        node["url"].as_str().unwrap(),
+    ];
     let run = testbed.run(&[&by_one[..], &["k", "-w", "20", "--", "true"]].concat());
     assert_eq!(run.code, 0, "{run:?}");
 }

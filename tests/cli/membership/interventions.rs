@@ -217,8 +217,7 @@ fn no_view_is_said_only_where_none_is_served() {
     assert_eq!(states(&json), [("a", "absent")]);
 }
 
-/// Two routers whose keys have different names both hold one key: the second
-/// gets an error about it.
+/// Two routers whose keys have different names would both hold one key.
 #[tokio::test]
 async fn another_key_prefix_is_noticed() {
     let testbed = Testbed::short(2, 2, 1);
@@ -235,17 +234,13 @@ async fn another_key_prefix_is_noticed() {
     let reported =
         "router.key_prefix is \"ringlock:\" in the cluster and \"other:\" in the configuration";
     assert!(error.to_string().contains(reported), "{error}");
-    let first = Router::connect(with("on_mismatch = \"refuse\""))
-        .await
-        .unwrap();
-    let second = Router::connect(with(other)).await.unwrap();
+    let error = Router::connect(with(other)).await.unwrap_err();
+    assert!(error.to_string().contains("set key_prefix"), "{error}");
     let (human, _) = testbed.both(&["doctor"], 4);
     assert!(human.contains("router.key_prefix"), "{human}");
     let run = testbed.run(&["init"]);
-    assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.stderr.contains("router.key_prefix"), "{run:?}");
-    // The reason for the check.
-    let one = first.acquire("k").await.unwrap();
-    let two = second.try_acquire("k").await.unwrap();
-    assert_eq!((one.loss(), two.loss()), (None, None), "both hold it");
+    assert!(
+        run.code == 2 && run.stderr.contains("set key_prefix"),
+        "{run:?}"
+    );
 }

@@ -29,7 +29,10 @@ fn members_that_are_not_configured_are_logged_in_to() {
         "{human}"
     );
     assert_eq!(testbed.run(&["locks"]).code, 0);
-    assert_eq!(testbed.run(&["exec", "k", "--", "true"]).code, 0);
+    assert_eq!(
+        testbed.run(&["exec", "--no-init", "k", "--", "true"]).code,
+        0
+    );
 }
 
 #[test]

@@ -123,7 +123,10 @@ fn a_force_continues_from_a_later_stored_view() {
     succeed(testbed, &format!("{FORCE} --abandon a"));
     succeed(
         testbed,
-        &format!("ringlock exec --nodes {} k --ttl 2s -- true", urls[1]),
+        &format!(
+            "ringlock exec --no-init --nodes {} k --ttl 2s -- true",
+            urls[1]
+        ),
     );
 }
 
@@ -202,7 +205,7 @@ fn a_retired_server_leads_to_its_cluster_while_it_waits_to_join_again() {
     apply.kill().unwrap();
     apply.wait().unwrap();
     let run = testbed.shell(&format!(
-        "ringlock --nodes {b} exec k --ttl 1s -- ringlock exec k --wait 2s -- true"
+        "ringlock --nodes {b} exec k --ttl 1s -- ringlock exec --no-init k --wait 2s -- true"
     ));
     assert!(run.stderr.contains("k is held by"), "{run:?}");
 }
@@ -306,7 +309,10 @@ fn an_apply_that_missed_a_change_leaves_the_view_on_a_retired_node() {
     let run = apply.end();
     assert_eq!(run.code, 5, "{run:?}");
     testbed.set(1, "k", TOKEN, 60_000);
-    assert_eq!(testbed.shell("ringlock exec -n k -- true").code, 6);
+    assert_eq!(
+        testbed.shell("ringlock exec --no-init -n k -- true").code,
+        6
+    );
 }
 
 #[test]
@@ -352,7 +358,7 @@ fn bootstrap_an_outdated_view(prepare: impl FnOnce(&Testbed)) {
     assert!(leases[2].remaining().is_zero(), "the key had two holders");
     testbed.set(0, "k", TOKEN, 60_000);
     let run = testbed.shell(&format!(
-        "ringlock --nodes {} exec -n k --ttl 1s -- true",
+        "ringlock --nodes {} exec --no-init -n k --ttl 1s -- true",
         urls[1]
     ));
     assert_eq!(run.code, 6, "b does not lead to a: {run:?}");

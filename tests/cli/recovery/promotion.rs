@@ -229,7 +229,7 @@ fn a_list_with_the_old_and_the_new_server_of_a_node_creates_no_second_cluster() 
     // With another `on_data_loss` in the file, the stored view applies and keeps the old address.
     let settings = format!("{SHORT}\non_data_loss = \"continue\"");
     testbed.configure(std::slice::from_ref(&new), 1, &settings);
-    succeed(&testbed, "ringlock exec k -- true");
+    succeed(&testbed, "ringlock readmit --wait");
 
     testbed.servers[0].restart();
     testbed.servers[0].flush();

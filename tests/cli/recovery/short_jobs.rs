@@ -76,6 +76,7 @@ fn the_second_job_runs() {
 fn jobs_that_name_only_one_node_readmit_another() {
     let mut testbed = Testbed::with_times(3, 3, 3, TIMES);
     testbed.configure(&testbed.urls()[..1], 1, TIMES);
+    testbed.amend("init = \"now\"", "init = \"never\"");
     testbed.servers[2].restart();
     assert_eq!(run_job(&testbed), 0);
     assert!(age_timers(&testbed, 0));

@@ -40,7 +40,7 @@ fn a_retired_server_leads_to_its_cluster_after_a_restart() {
     let mut holder = testbed.command(&["exec", "--nodes", &testbed.urls()[1], "k", "--ttl", "1s"]);
     holder.args(["--", "sh", "-c", &format!("echo held; {WAIT}")]);
     let _holder = Job::from_command(&testbed, holder);
-    let run = testbed.run(&["exec", "k", "--wait", "2s", "--", "true"]);
+    let run = testbed.run(&["exec", "--no-init", "k", "--wait", "2s", "--", "true"]);
     assert!(run.stderr.contains("k is held by"), "{run:?}");
 }
 
@@ -143,7 +143,7 @@ fn a_running_router_keeps_an_old_snapshot_from_becoming_a_smaller_cluster() {
     // The router notices the restart long before the outdated process has waited.
     let times = "max_ttl = \"5s\"\nview_lease = \"500ms\"";
     let mut testbed = grown(times);
-    let holder = Job::start(&testbed, &["k"], &format!("echo held; {WAIT}"));
+    let holder = Job::start(&testbed, &["k", "--no-init"], &format!("echo held; {WAIT}"));
     holder.signal(Signal::STOP);
     testbed.servers[0].restart();
     let outdated = testbed
@@ -156,8 +156,11 @@ fn a_running_router_keeps_an_old_snapshot_from_becoming_a_smaller_cluster() {
     });
     holder.signal(Signal::CONT);
     let run = Run::from_output(outdated.wait_with_output().unwrap());
-    assert_eq!(run.code, 0, "{run:?}");
-    // It took the lock from the two other replicas: its own server is still kept out.
+    assert!(
+        run.code == 2 && run.stderr.contains("no majority"),
+        "{run:?}"
+    );
+    // It has found the real cluster, and its own server is still kept out.
     let status = testbed.run(&["status", "--json", "--nodes", &testbed.urls().join(",")]);
     assert_eq!(
         states(&status.json()),
@@ -352,14 +355,18 @@ fn a_list_that_names_only_a_restarted_node_finds_the_others() {
 }
 
 #[test]
-fn a_list_that_names_a_replaced_node_gets_a_warning() {
+fn a_list_that_names_a_replaced_node_is_refused() {
     let testbed = Testbed::with_times(2, 1, 1, SHORT);
     let urls = testbed.urls();
     change(&testbed, &format!("replace a --by b --url {}", urls[1]));
     for (url, is_outdated) in urls.iter().zip([true, false]) {
         let run = testbed.run(&["exec", "--nodes", url, "key", "--", "true"]);
-        let has_warned = run.stderr.contains("creates a second cluster");
-        assert_eq!((run.code, has_warned), (0, is_outdated), "{run:?}");
+        let is_refused = run.stderr.contains("create a second cluster");
+        assert_eq!(
+            (run.code != 0, is_refused),
+            (is_outdated, is_outdated),
+            "{run:?}"
+        );
     }
 }
 

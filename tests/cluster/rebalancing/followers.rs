@@ -27,7 +27,8 @@ async fn started_with_an_old_configuration() {
             apply(&router, [replacement(&cluster, 1, 4)]).await;
             let view = router.route("k").unwrap().view;
             let follows = async |what: &str| {
-                let late = connect(&cluster, 3, replicas).await;
+                let late = builder(&cluster, 3).replicas(replicas);
+                let late = late.init(ringlock::Init::Never).connect().await.unwrap();
                 assert_eq!(late.route("k").unwrap().view, view, "{arm:?} {what}");
                 let busy = late.try_acquire("held").await.unwrap_err();
                 assert!(busy.is_contention(), "{busy}");

@@ -129,6 +129,7 @@ async fn no_change_leads_to_a_lossy_server_in_a_cluster_that_waits() {
         // The CLI connects like this.
         let manager = builder()
             .on_data_loss(OnDataLoss::Continue)
+            .init(Init::Never)
             .connect()
             .await
             .unwrap();

@@ -1,12 +1,14 @@
-//! Changes that only add permits or shared leases (PROTOCOL P11).
+//! The permits and shared leases that a program adds to its cluster (PROTOCOL P11, P12).
 //!
-//! Such a change moves no key, and forbids nothing that a client of the old view may still do. So it
-//! has nothing to wait for, and takes one vote instead of a joint phase.
+//! Such a change moves no key, and takes one vote instead of a joint phase.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use crate::lease::{Key, MAX_PERMITS};
 use crate::membership::configuration::topology::{PermitLimit, Topology, TopologyError};
-use crate::membership::configuration::view::View;
+use crate::membership::configuration::view::{View, topologies};
+use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 
 /// Returns true if `to` differs from `from` only by allowing more: shared leases, or permits.
 pub fn only_adds(from: &Topology, to: &Topology) -> bool {
@@ -25,111 +27,213 @@ pub fn only_adds(from: &Topology, to: &Topology) -> bool {
 /// A setting that a program needs its cluster to have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Addition {
-    /// Any limit for the semaphores with a prefix. If they have none, this one.
-    Permits {
-        /// The prefix of the semaphores' keys.
-        prefix: String,
-        /// The limit to add.
-        permits: u16,
-    },
+    /// Any limit for exactly this prefix. If the cluster has none, this one.
+    Permits(PermitLimit),
     /// Shared leases.
     SharedLeases,
 }
 
 impl Addition {
-    /// Returns true if there is nothing to add to `topology`.
-    pub fn is_in(&self, topology: &Topology) -> bool {
+    /// Returns true if there is nothing to add to `view`.
+    pub fn is_in(&self, view: &View) -> bool {
         match self {
-            Self::Permits { prefix, .. } => topology.permits_of(prefix).is_some(),
-            Self::SharedLeases => topology.shared_leases,
+            Self::Permits(limit) => entry(view, &limit.prefix).is_some(),
+            Self::SharedLeases => view.has_shared_leases(),
         }
     }
 
-    fn add_to(&self, topology: &mut Topology) {
-        match self.clone() {
-            Self::Permits { prefix, permits } => {
-                topology.permits.push(PermitLimit { prefix, permits });
-            }
-            Self::SharedLeases => topology.shared_leases = true,
-        }
-    }
-
-    /// Checks that the addition is valid, and that the cluster of `view` has room for it.
+    /// Checks the number of permits. This takes constant time, unlike [`Self::added_to`].
     ///
     /// # Errors
-    /// [`TopologyError`].
-    pub fn check(&self, view: &View) -> Result<(), TopologyError> {
-        let mut topology = view.topology().clone();
-        if let Self::Permits { prefix, .. } = self {
-            topology.permits.retain(|it| it.prefix != *prefix);
+    /// [`TopologyError::Permits`].
+    pub fn check_number(&self) -> Result<(), TopologyError> {
+        match self.clone() {
+            Self::Permits(PermitLimit { prefix, permits })
+                if !(1..=MAX_PERMITS).contains(&permits) =>
+            {
+                Err(TopologyError::Permits { prefix, permits })
+            }
+            _ => Ok(()),
         }
-        self.add_to(&mut topology);
-        view.with_additions(&topology).map(drop)
+    }
+
+    /// Returns the successor of `view` with this addition.
+    ///
+    /// # Errors
+    /// [`TopologyError`]: the addition is invalid, or the view has no room for it.
+    pub fn added_to(&self, view: &View) -> Result<View, TopologyError> {
+        let mut additions = Additions::default();
+        additions.insert(self.clone());
+        additions.added_to(view)
     }
 }
 
-/// The additions that a router was asked for.
-///
-/// They are made again if the cluster loses them, as when a process that has only URLs recreates it.
-#[derive(Debug, Default)]
+/// Returns the limit that `view` has for exactly `prefix`. A joint view has the lower one (Q1).
+pub fn entry(view: &View, prefix: &str) -> Option<u16> {
+    let limits = topologies(view).map(|topology| {
+        // A view's topologies are in canonical order.
+        let index = (topology.permits).binary_search_by(|it| it.prefix.as_str().cmp(prefix));
+        Some(topology.permits[index.ok()?].permits)
+    });
+    limits.min()?
+}
+
+/// The router has asked for a setting that its view does not have yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pending;
+
+/// A limit that a view lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Missing {
+    /// The program has asked for it. Whichever process adds a limit first decides it.
+    Asked(u16),
+    /// It was in force before a data loss. No higher one replaces it.
+    Lost(u16),
+}
+
+/// What a router needs its cluster to have, and what one view lacks of that.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Additions {
-    /// The limit for each prefix: the one that was last seen in force, or else the one that was asked for.
-    limits: BTreeMap<String, u16>,
-    has_shared_leases: bool,
+    /// The prefixes that are configured or were asked for.
+    prefixes: Arc<BTreeSet<String>>,
+    missing: BTreeMap<String, Missing>,
+    wants_shared_leases: bool,
+    /// The configured topology and the one found by the connect, if their limits differ.
+    mismatch: Option<Arc<[Topology; 2]>>,
 }
 
 impl Additions {
-    /// Adds `addition` to the wanted ones. `view` is the router's current view.
-    pub fn insert(&mut self, addition: Addition, view: &View) {
-        let Addition::Permits { prefix, permits } = addition else {
-            self.has_shared_leases = true;
-            return;
+    /// Records `addition` as missing, until [`Self::settle`] finds it in a view. Returns false if it
+    /// was already known.
+    pub fn insert(&mut self, addition: Addition) -> bool {
+        let Addition::Permits(PermitLimit { prefix, permits }) = addition else {
+            return !std::mem::replace(&mut self.wants_shared_leases, true);
         };
-        self.limits.insert(prefix, permits);
-        self.copy_limits(view.target());
-    }
-
-    /// Replaces each wanted limit by the one that `topology` has for it, and adds those of longer prefixes.
-    fn copy_limits(&mut self, topology: &Topology) {
-        for (prefix, permits) in std::mem::take(&mut self.limits) {
-            let all = || topology.permits.iter();
-            let covering = all().filter(|it| prefix.starts_with(&it.prefix));
-            let in_force = covering.max_by_key(|it| it.prefix.len());
-            let root = in_force.map_or(&prefix, |it| &it.prefix);
-            let nested = all().filter(|it| it.prefix.starts_with(root));
-            (self.limits).extend(nested.map(|it| (it.prefix.clone(), it.permits)));
-            if in_force.is_none() {
-                self.limits.insert(prefix, permits);
-            }
+        let is_new = !self.prefixes.contains(&prefix);
+        if is_new {
+            Arc::make_mut(&mut self.prefixes).insert(prefix.clone());
         }
+        self.missing
+            .entry(prefix)
+            .or_insert(Missing::Asked(permits));
+        is_new
     }
 
-    /// Follows an operator's changes, as the router switches to `view`. Only a joint view shows a removal.
-    pub fn on_view(&mut self, view: &View) {
-        let (from, to) = (view.topology(), view.target());
-        self.copy_limits(from);
-        (self.limits).retain(|it, _| to.permits_of(it).is_some() || from.permits_of(it).is_none());
-        self.has_shared_leases &= to.shared_leases || !from.shared_leases;
+    /// Ends the wait for the limits that `view` has.
+    pub fn settle(&mut self, view: &View) {
+        (self.missing).retain(|prefix, missing| match (entry(view, prefix), *missing) {
+            (Some(permits), Missing::Lost(before)) => permits > before,
+            (found, _) => found.is_none(),
+        });
+    }
+
+    /// Records the `view` that a router with the `configured` topology has connected to.
+    pub fn on_connect(&mut self, configured: &Topology, view: &View) {
+        let prefixes = configured.permits.iter().map(|it| it.prefix.clone());
+        Arc::make_mut(&mut self.prefixes).extend(prefixes);
+        self.wants_shared_leases |= configured.shared_leases && view.has_shared_leases();
+        let differs =
+            !configured.permits.is_empty() && configured.permits != view.topology().permits;
+        self.mismatch = differs.then(|| Arc::new([configured.clone(), view.topology().clone()]));
+        self.settle(view);
+    }
+
+    /// Returns the state for `view`, to which the router switches from `previous`.
+    ///
+    /// What a vote has changed is an operator's decision, and stands. What a bootstrap has lost is restored.
+    #[must_use]
+    pub fn followed_by(&self, previous: &View, view: &View) -> Self {
+        let mut next = self.clone();
+        let is_bootstrap = view.cluster() != previous.cluster()
+            || view.id().epoch >= previous.id().epoch.saturating_add(BOOTSTRAP_EPOCH_GAP);
+        if is_bootstrap {
+            // Without a longer prefix that others have added, its semaphores would get the shorter one's limit.
+            let limits = previous.topology().permits.iter();
+            for PermitLimit { prefix, .. } in limits.filter(|it| self.covers(&it.prefix)) {
+                if let Some(permits) = entry(previous, prefix) {
+                    next.missing
+                        .entry(prefix.clone())
+                        .or_insert(Missing::Lost(permits));
+                }
+            }
+        } else if previous.has_shared_leases() {
+            next.wants_shared_leases &= view.has_shared_leases();
+        }
+        next.settle(view);
+        next
+    }
+
+    /// Returns true if `text` begins with a prefix that the router needs.
+    fn covers(&self, text: &str) -> bool {
+        let mut starts = (1..=text.len()).filter_map(|end| text.get(..end));
+        starts.any(|it| self.prefixes.contains(it))
+    }
+
+    /// Returns how many permits of the semaphore `key` the router may use under `view`.
+    ///
+    /// That is at most the configured number, unless the cluster had exactly that number at the connect: then an
+    /// operator has raised it since.
+    ///
+    /// # Errors
+    /// [`Pending`]: the limit in `view` is not the semaphore's own.
+    pub fn permits(&self, view: &View, key: &Key) -> Result<Option<u16>, Pending> {
+        let name = key.route();
+        if self
+            .missing
+            .keys()
+            .any(|it| name.starts_with(it.as_bytes()))
+        {
+            return Err(Pending);
+        }
+        Ok(view.permits(key).map(|it| self.capped(name, it)))
+    }
+
+    /// Like [`Self::permits`], for the semaphores that have the limit of `prefix`.
+    ///
+    /// # Errors
+    /// [`Pending`].
+    pub fn permits_of_prefix(&self, view: &View, prefix: &str) -> Result<u16, Pending> {
+        let permits = entry(view, prefix).filter(|_| !self.missing.contains_key(prefix));
+        Ok(self.capped(prefix.as_bytes(), permits.ok_or(Pending)?))
+    }
+
+    fn capped(&self, name: &[u8], permits: u16) -> u16 {
+        let cap = self.mismatch.as_deref().and_then(|[configured, found]| {
+            (configured.permits_of(name)).filter(|&own| found.permits_of(name) != Some(own))
+        });
+        permits.min(cap.unwrap_or(permits))
+    }
+
+    /// Returns whether `view` allows shared leases.
+    ///
+    /// # Errors
+    /// [`Pending`].
+    pub fn has_shared_leases(&self, view: &View) -> Result<bool, Pending> {
+        match view.has_shared_leases() {
+            false if self.wants_shared_leases => Err(Pending),
+            is_on => Ok(is_on),
+        }
     }
 
     /// Returns the successor of `view` that has the missing additions. Returns `None` if none is
     /// missing, or while a change is in progress.
     pub fn next_view(&self, view: &View) -> Option<View> {
-        let limits = self
-            .limits
-            .iter()
-            .map(|(prefix, &permits)| Addition::Permits {
-                prefix: prefix.clone(),
-                permits,
-            });
-        let wanted = limits.chain(self.has_shared_leases.then_some(Addition::SharedLeases));
-        let missing: Vec<_> = wanted.filter(|it| !it.is_in(view.topology())).collect();
-        if missing.is_empty() || view.next().is_some() {
+        let is_complete = self.missing.is_empty() && self.has_shared_leases(view).is_ok();
+        if is_complete || view.next().is_some() {
             return None;
         }
+        self.added_to(view).ok()
+    }
+
+    fn added_to(&self, view: &View) -> Result<View, TopologyError> {
         let mut topology = view.topology().clone();
-        missing.iter().for_each(|it| it.add_to(&mut topology));
-        view.with_additions(&topology).ok()
+        topology.shared_leases |= self.wants_shared_leases;
+        (topology.permits).retain(|it| !self.missing.contains_key(&it.prefix));
+        for (prefix, &(Missing::Asked(permits) | Missing::Lost(permits))) in &self.missing {
+            let prefix = prefix.clone();
+            topology.permits.push(PermitLimit { prefix, permits });
+        }
+        view.with_additions(&topology)
     }
 }
 
@@ -137,22 +241,31 @@ impl Additions {
 mod tests {
     use super::*;
 
-    fn topology(limits: &[(&str, u16)]) -> Topology {
-        let mut topology = Topology::sample(&["a"], 1);
-        for &(prefix, limit) in limits {
-            permits(prefix, limit).add_to(&mut topology);
-        }
-        topology.canonical()
+    fn limit(prefix: &str, permits: u16) -> PermitLimit {
+        let prefix = prefix.into();
+        PermitLimit { prefix, permits }
     }
 
-    fn permits(prefix: &str, permits: u16) -> Addition {
-        let prefix = prefix.into();
-        Addition::Permits { prefix, permits }
+    fn topology(limits: &[(&str, u16)]) -> Topology {
+        let mut topology = Topology::sample(&["a"], 1);
+        topology.permits = limits.iter().map(|it| limit(it.0, it.1)).collect();
+        topology.canonical()
     }
 
     fn view(epoch: u32, cluster: &str, limits: &[(&str, u16)]) -> View {
         let nonces = [("a".to_owned(), "nonce".into())].into();
         View::stable(epoch, topology(limits).unnamed().named(cluster), &nonces).unwrap()
+    }
+
+    fn asking_for(prefix: &str, permits: u16, view: &View) -> Additions {
+        let mut additions = Additions::default();
+        additions.insert(Addition::Permits(limit(prefix, permits)));
+        additions.settle(view);
+        additions
+    }
+
+    fn permits(additions: &Additions, view: &View, name: &str) -> Result<Option<u16>, Pending> {
+        additions.permits(view, &Key::new(name).unwrap())
     }
 
     #[test]
@@ -178,36 +291,64 @@ mod tests {
     }
 
     #[test]
-    fn the_limits_that_were_last_in_force_return_after_a_loss() {
-        let (mut additions, empty) = (Additions::default(), view(1, "one", &[]));
-        additions.insert(permits("a/", 5), &empty);
-        additions.insert(permits("a/b/", 2), &empty);
-        let limits_after_a_loss = |additions: &Additions| {
-            let added = additions.next_view(&empty).unwrap();
-            assert!(additions.next_view(&added).is_none());
-            ["a/", "a/b/"].map(|it| added.topology().permits_of(it).unwrap())
-        };
-        assert_eq!(limits_after_a_loss(&additions), [5, 2]);
-        additions.on_view(&view(3, "one", &[("a/", 3), ("a/b/", 2)]));
-        additions.on_view(&view(4, "one", &[]));
-        assert_eq!(limits_after_a_loss(&additions), [3, 2]);
-
-        let mut covered = Additions::default();
-        let nested = view(2, "one", &[("a/", 9), ("a/b/", 1)]);
-        covered.insert(permits("a/c/", 5), &nested);
-        assert_eq!(limits_after_a_loss(&covered), [9, 1]);
+    fn a_longer_prefix_waits_for_its_own_limit() {
+        let first = view(1, "one", &[("t/1", 9)]);
+        let additions = asking_for("t/12", 2, &first);
+        assert_eq!(permits(&additions, &first, "t/12"), Err(Pending));
+        assert_eq!(permits(&additions, &first, "t/1"), Ok(Some(9)));
+        let added = additions.next_view(&first).unwrap();
+        let additions = additions.followed_by(&first, &added);
+        assert_eq!(permits(&additions, &added, "t/12"), Ok(Some(2)));
+        assert!(additions.next_view(&added).is_none());
     }
 
     #[test]
-    fn what_an_operator_removes_is_forgotten() {
-        let (mut additions, first) = (Additions::default(), view(1, "one", &[("a/", 5)]));
-        let last = view(3, "one", &[]);
+    fn the_limits_that_were_last_in_force_return_after_a_loss() {
+        let first = view(1, "one", &[("a/", 5), ("b/", 1)]);
+        let changed = view(2, "one", &[("a/", 3), ("a/b/", 2), ("b/", 1)]);
+        let additions = asking_for("a/", 9, &first).followed_by(&first, &changed);
+        for (found, expected) in [
+            (&[][..], [("a/", 3), ("a/b/", 2)]),
+            (&[("a/", 9)], [("a/", 3), ("a/b/", 2)]),
+            (&[("a/", 1)], [("a/", 1), ("a/b/", 2)]),
+        ] {
+            // A force keeps the cluster's name.
+            for recreated in [view(3, "two", found), view(20, "one", found)] {
+                let additions = additions.followed_by(&changed, &recreated);
+                let restored = additions.next_view(&recreated).unwrap();
+                assert_eq!(restored.topology().permits, topology(&expected).permits);
+            }
+        }
+    }
+
+    #[test]
+    fn what_an_operator_removes_is_not_added_again() {
+        let first = view(1, "one", &[("a/", 5), ("a/b/", 2)]);
+        let last = view(3, "one", &[("a/", 5)]);
         let joint = first.with_change(last.topology(), Default::default(), &first.nonces());
         let joint = joint.unwrap();
-        additions.insert(permits("a/", 5), &first);
-        additions.on_view(&joint);
+        let additions = asking_for("a/b/", 2, &first).followed_by(&first, &last);
         assert!(additions.next_view(&last).is_none());
-        additions.insert(permits("a/", 5), &joint);
-        assert!(additions.next_view(&joint).is_none() && additions.next_view(&last).is_some());
+        let additions = asking_for("a/b/", 2, &joint);
+        assert!(additions.next_view(&joint).is_none());
+        assert!(
+            additions
+                .followed_by(&joint, &last)
+                .next_view(&last)
+                .is_some()
+        );
+    }
+
+    #[test]
+    fn a_configured_limit_caps_the_router_unless_an_operator_raises_it_later() {
+        let first = view(1, "one", &[("a/", 9), ("b/", 2)]);
+        let mut additions = Additions::default();
+        additions.on_connect(&topology(&[("a/", 2), ("b/", 2), ("c/", 2)]), &first);
+        assert_eq!(permits(&additions, &first, "a/x"), Ok(Some(2)));
+        assert_eq!(permits(&additions, &first, "c/x"), Ok(None));
+        let raised = view(2, "one", &[("a/", 9), ("b/", 9), ("c/", 9)]);
+        let additions = additions.followed_by(&first, &raised);
+        let limits = ["a/x", "b/x", "c/x"].map(|it| permits(&additions, &raised, it));
+        assert_eq!(limits, [2, 9, 2].map(|it| Ok(Some(it))));
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! * It asks for no safety that either topology lacks, or the process would not connect (see
 //!   [`Shortfall`]): it has the lower number of replicas, no label that conflicts, and
-//!   `on_data_loss = "continue"` if either topology has it.
+//!   `on_data_loss = "continue"` if either topology has it. If only one has, it also has `init = "never"`.
 //! * It is safe if the process has to bootstrap the cluster from its file (D12): it has the longer
 //!   `max_ttl` and `view_lease`, the lower number of permits, and the joining nodes.
 //!
@@ -65,6 +65,11 @@ impl ChangeOrder {
         if deployment.refuses_mismatch && !from.agrees_with(to) {
             before.insert(0, edits::on_mismatch("follow"));
             after.push(edits::on_mismatch("refuse"));
+        }
+        // C18: `continue` in a file must not reach a cluster that waits, unless the file forbids a bootstrap.
+        if from.on_data_loss() != to.on_data_loss() {
+            before.push(edits::FORBID_INIT.into());
+            after.push(edits::RESTORE_INIT.into());
         }
         let last = from.nodes.iter().filter_map(|old| {
             let Node { name, address, .. } = old;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::confusables::{normalize, trimmed};
 use crate::membership::configuration::topology::{Layout, Node, Topology, TopologyError};
+use crate::redact::redact;
 
 /// The name of a label, and a function that reads the label from a node.
 type Kind = (&'static str, fn(&Node) -> Option<&str>);
@@ -30,11 +31,11 @@ impl Topology {
         Layout::new(self.clone(), BTreeSet::new()).map(drop)
     }
 
-    /// Rejects names with surrounding whitespace, and names, zones or hosts that look alike. Values
+    /// Rejects names with a password or surrounding whitespace, and names, zones or hosts that look alike. Values
     /// that `served` already has are accepted.
     ///
     /// # Errors
-    /// [`TopologyError::Blank`], [`TopologyError::Lookalikes`].
+    /// [`TopologyError::Password`], [`TopologyError::Blank`], [`TopologyError::Lookalikes`].
     pub fn check_labels(&self, served: Option<&Self>) -> Result<(), TopologyError> {
         for (what, text_of) in KINDS {
             let of_served = served.into_iter().flat_map(|served| &served.nodes);
@@ -42,6 +43,10 @@ impl Topology {
             let mut looks: BTreeMap<String, (&str, &Node)> = BTreeMap::new();
             for node in &self.nodes {
                 let Some(text) = text_of(node) else { continue };
+                if what == "node name" && redact(text) != text && !known.contains(text) {
+                    let name = redact(text).into_owned();
+                    return Err(TopologyError::Password { name });
+                }
                 let written = trimmed(Some(text)).unwrap_or_default();
                 if what == "node name" && written != text && !known.contains(text) {
                     let name = text.into();

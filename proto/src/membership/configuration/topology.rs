@@ -171,6 +171,12 @@ pub enum TopologyError {
         /// The trimmed name.
         written: String,
     },
+    /// The name of a new node is a URL with a password, which every server would store.
+    #[error("node name {name} contains a password: give the node a short name, such as \"a\"")]
+    Password {
+        /// The name, without the password.
+        name: String,
+    },
     /// Two new names, zones or hosts differ only in case, whitespace or invisible characters.
     #[error(
         "{what} {:?} of node {} and {what} {:?} of node {} look alike: make them identical or clearly different",

@@ -12,13 +12,17 @@ mod outcome;
 mod poll;
 mod restart;
 mod running;
+mod setup;
 mod survey;
 mod views;
 
 pub use self::force::ForceRequest;
 pub use self::knowledge::{Knowledge, Source};
-pub use self::outcome::{Blocker, Decision, Failure, Group, Query, Refusal, Start, Update};
+pub use self::outcome::{
+    Blocker, Decision, Failure, Group, Query, Refusal, Start, UnsafeSetup, Update,
+};
 pub use self::poll::{Document, Observation, Poll};
+pub use self::setup::check_key_prefix;
 pub use self::survey::Survey;
 
 /// The kind of process that decides.

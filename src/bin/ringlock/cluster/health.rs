@@ -8,7 +8,7 @@ use ringlock::proto::quorum::majority;
 use ringlock::{Config, NodeErrorKind};
 
 use super::availability::Availability;
-use super::{ClusterSnapshot, State, ViewState, is_split, key_prefix};
+use super::{ClusterSnapshot, State, ViewState, is_split};
 
 /// What one snapshot says about a cluster as a whole.
 pub(crate) struct Health {
@@ -47,8 +47,6 @@ impl ClusterSnapshot<'_> {
         }
         let mut availability = Availability::new(view, &unavailable, &silent);
         let mut warnings = self.unrecorded_moves();
-        let conflict = key_prefix::conflict(config, view.topology());
-        warnings.extend(conflict.map(|it| format!("warning: {it}")));
         let (refusal, caveat) = (self.connect_refusal(config), self.caveat(config));
         if !availability.is_stopped() && refusal.is_none() {
             warnings.extend(last_margin(view, unavailable.len(), silent.len()));

@@ -1,10 +1,8 @@
 //! Selects a command's key prefix, by the rule that a router uses when it connects.
 
-use ringlock::proto::membership::cluster_name::encode_key_prefix;
+use ringlock::proto::membership::decision::check_key_prefix;
 use ringlock::proto::membership::topology::Topology;
-use ringlock::{Config, RouterConfig};
-
-use crate::output::{Exit, Failure, printable};
+use ringlock::{Config, ConfigError, RouterConfig};
 
 /// Returns `config` with the cluster's key prefix, if `config` adopts it and it is stored whole.
 pub(crate) fn adopted(config: &Config, served: &Topology) -> Config {
@@ -19,25 +17,8 @@ pub(crate) fn adopted(config: &Config, served: &Topology) -> Config {
     config
 }
 
-/// Describes the risk if `config` locks under another key prefix than the cluster's (D17).
-pub(crate) fn conflict(config: &Config, served: &Topology) -> Option<String> {
-    let own = encode_key_prefix(&adopted(config, served).router.key_prefix);
-    let recorded = served.key_prefix().filter(|&recorded| recorded != own)?;
-    let recorded = printable(recorded.as_bytes());
-    Some(format!(
-        "router.key_prefix is \"{recorded}\" in the cluster, but \"{own}\" here; processes with different prefixes do not exclude each other"
-    ))
-}
-
-/// Refuses the default prefix where the cluster has one that cannot be [`adopted`]: the command
-/// would report held keys as free.
-pub(super) fn check(config: &Config, served: &Topology) -> Result<(), Failure> {
-    if !config.adopts_key_prefix() {
-        return Ok(());
-    }
-    let Some(message) = conflict(config, served) else {
-        return Ok(());
-    };
-    let next = "the cluster stores only the start of a long prefix: set key_prefix in a file";
-    Err(Failure::new(Exit::Failed, message).next(next))
+/// Refuses a prefix that is not the cluster's, with which a command would report held keys as free.
+pub(crate) fn check(config: &Config, served: &Topology) -> Result<(), ConfigError> {
+    let own = Topology::new(Vec::new()).with_key_prefix(&adopted(config, served).router.key_prefix);
+    Ok(check_key_prefix(&own, served)?)
 }

@@ -90,7 +90,9 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
     match snapshot_after_startup(cluster).await {
         Ok(mut snapshot) => {
             checks::check_scheduling_latency(report).await;
-            checks::servers(&mut snapshot, report).await;
+            let has_readers = setup.given.router.shared_leases
+                || (snapshot.view.as_ref()).is_some_and(|it| it.target().shared_leases);
+            checks::servers(&mut snapshot, has_readers, report).await;
             checks::check_cluster(&setup.config, &snapshot, report);
             data_loss::check(
                 setup.given.router.on_data_loss,
@@ -208,7 +210,7 @@ fn list_ignored_parameters(config: &Config, report: &mut Report) {
             "ringlock ignores these URL parameters: {}",
             Vec::from_iter(names).join(", ")
         );
-        let remedy = "nothing, if they are meant for another client; otherwise set them under [router] in a file";
+        let remedy = "nothing, if they are meant for another client; otherwise see \"URLs instead of a file\" in the guide's Reference page";
         report.warn("parameters", None, detail, remedy);
     }
 }

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::cluster::addresses::has_intact_majority;
 use crate::cluster::adoption::{adoption_problem, has_serving_majority};
-use crate::cluster::{Cluster, ClusterSnapshot, State, key_prefix};
+use crate::cluster::{Cluster, ClusterSnapshot, State};
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::{RESUME_ADVICE, WaitNotice, refuse_memory, time_left, warn_if_outdated};
 use crate::interrupts::Interrupts;
@@ -34,7 +34,7 @@ pub(crate) struct Options {
     now: bool,
 
     /// Instead of initializing, print `[[node]]` entries that are hash tags of this Redis
-    /// Cluster, spread over its primaries: redis+cluster://[user:password@]host[:port],…
+    /// Cluster, spread over its primaries: redis+cluster://[user:PASSWORD@]host[:port],…
     /// The command connects with the configuration's certificates and namespace, but prints only
     /// the nodes: append them to that file.
     #[arg(long, value_name = "URL", conflicts_with = "now")]
@@ -102,8 +102,6 @@ pub(crate) async fn run(
     config.router.init = if options.now { Init::Now } else { Init::Wait };
     let router = connect(config.clone(), source, output).await?;
     let view = router.view();
-    // Another process may have finished the bootstrap with its own settings.
-    check_key_prefix(&config, &view)?;
     let after = cluster.snapshot_after_adoption().await?;
     check_members(&after, output)?;
     if before.view.is_none_or(|before| before.id() != view.id()) {
@@ -224,7 +222,6 @@ fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<Init
             Failure::new(Exit::Failed, message).next("see both clusters with `ringlock status`")
         );
     }
-    check_key_prefix(config, view)?;
     let differences = snapshot.expected_config(config).differences(view.target());
     if differences.is_empty() {
         return Ok(Some(InitReport::from_view(view)));
@@ -236,17 +233,6 @@ fn served(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Result<Option<Init
     );
     Err(Failure::new(Exit::Failed, message)
         .next("change the cluster with `ringlock plan` and `ringlock apply`, or correct the configuration"))
-}
-
-fn check_key_prefix(config: &Config, view: &View) -> Result<(), Failure> {
-    let Some(conflict) = key_prefix::conflict(config, view.topology()) else {
-        return Ok(());
-    };
-    let message = format!(
-        "the cluster keeps its stored settings: view {} is active, and {conflict}",
-        view.id()
-    );
-    Err(Failure::new(Exit::Failed, message).next(Config::KEY_PREFIX_REMEDY))
 }
 
 /// Explains a bootstrap's wait once, and then shows the time left.

@@ -4,7 +4,6 @@ use std::io;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::config::Password;
 use crate::config::node_url::{Endpoint, Login};
 use crate::node::redis::codec::capabilities::Dialect;
 use crate::node::redis::codec::scripts::unpacked;
@@ -163,31 +162,30 @@ impl<'a> Exchange<'a> {
                 _ => "the password_file is still being read",
             };
             attempt.set_step(silence);
-            let logins = match (&current.password, user) {
-                (Some(password), _) => Some(self.address.logins(password, user).await),
+            let password = match (&current.password, user) {
+                (Some(password), _) => Some(self.address.read_password(password).await),
                 // A user without a password is still that user, and never the default user.
-                (None, Some(_)) => Some(self.address.logins(&Password::written(""), user).await),
+                (None, Some(_)) => Some(Ok(String::new())),
                 (None, None) => None,
             };
             attempt.set_step("the server does not answer the login");
-            let Some(logins) = logins else {
-                return self.greet(None).await.map(drop);
-            };
-            let logins = logins.unwrap_or_else(|problem| {
-                refusal.get_or_insert(denied(problem));
-                Vec::new()
-            });
-            let is_old = (current.password.as_ref()).is_some_and(|it| self.address.is_silent(it));
-            for login in &logins {
-                match self.greet(Some((login, &current.source))).await? {
-                    Some(_) if is_old => {
-                        let problem =
-                            format!("{silence}, and the server rejects the last password");
-                        refusal.get_or_insert(denied(problem));
-                    }
-                    Some(error) => refusal = refusal.or(Some(error)),
-                    None => return Ok(()),
+            let user = user.map(Into::into);
+            let login = match password {
+                None => return self.greet(None).await.map(drop),
+                Some(Ok(password)) => Login { user, password },
+                Some(Err(problem)) => {
+                    refusal.get_or_insert(denied(problem));
+                    continue;
                 }
+            };
+            let is_old = (current.password.as_ref()).is_some_and(|it| self.address.is_silent(it));
+            match self.greet(Some((&login, &current.source))).await? {
+                Some(_) if is_old => {
+                    let problem = format!("{silence}, and the server rejects the last password");
+                    refusal.get_or_insert(denied(problem));
+                }
+                Some(error) => refusal = refusal.or(Some(error)),
+                None => return Ok(()),
             }
         }
         refusal.map_or(Ok(()), Err)

@@ -457,6 +457,31 @@ impl Exchange<'_> {
             &[b"PEXPIRE", &key, b"1"],
             &[b"DEL", &key],
         ];
+        self.first_denial(&commands).await
+    }
+
+    /// Like [`Self::lock_denial`], for the commands of read locks. `key` must not exist.
+    pub(crate) async fn reader_denial(
+        &mut self,
+        key: &[u8],
+    ) -> Result<Option<NodeError>, NodeError> {
+        let commands: [&[&[u8]]; 8] = [
+            &[b"ZADD", key, b"XX", b"0", b""],
+            &[b"ZCARD", key],
+            &[b"ZRANGE", key, b"0", b"0"],
+            &[b"ZRANK", key, b""],
+            &[b"ZREM", key, b""],
+            &[b"ZREMRANGEBYSCORE", key, b"0", b"0"],
+            &[b"ZSCORE", key, b""],
+            &[b"PEXPIREAT", key, b"1"],
+        ];
+        self.first_denial(&commands).await
+    }
+
+    async fn first_denial(
+        &mut self,
+        commands: &[&[&[u8]]],
+    ) -> Result<Option<NodeError>, NodeError> {
         let write = |out: &mut Vec<u8>| commands.iter().for_each(|parts| command(out, parts));
         let answers = self.ask(write, commands.len()).await?;
         let denial = ErrorReply::all(&answers).find(|error| error.is_denial());

@@ -7,7 +7,6 @@
 use std::io;
 
 use crate::config::credentials::CredentialsFile;
-use crate::config::node_url::Login;
 use crate::config::{NodeConfig, Password, expand_variables};
 use crate::node::redis::connection::address::{Address, ConnectTarget};
 use crate::node::redis::connection::reread::{Fallback, MAX_FILE_READS, Reread};
@@ -68,14 +67,10 @@ impl Address {
         entry.await.ok()?
     }
 
-    /// Reads `password`, and returns the logins to try with it.
-    pub(super) async fn logins(
-        &self,
-        password: &Password,
-        user: Option<&str>,
-    ) -> Result<Vec<Login>, String> {
+    /// Reads the current value of `password`.
+    pub(super) async fn read_password(&self, password: &Password) -> Result<String, String> {
         if let Some(text) = password.fixed() {
-            return Ok(password.logins(text, user));
+            return Ok(text.into());
         }
         let (own, application) = (password.clone(), ApplicationContext::current());
         #[expect(clippy::disallowed_methods, reason = "runs on a helper")]
@@ -87,14 +82,12 @@ impl Address {
                 get()
             }
         };
-        let text = self
-            .source_of(password)
-            .get(Fallback::LastAnswer, read)
-            .await;
-        Ok(password.logins(&text.map_err(|error| error.to_string())?, user))
+        let source = self.source_of(password);
+        let text = source.get(Fallback::LastAnswer, read).await;
+        text.map_err(|error| error.to_string())
     }
 
-    /// Returns true if [`Self::logins`] can only repeat an earlier value of `password`.
+    /// Returns true if [`Self::read_password`] can only repeat an earlier value of `password`.
     pub(super) fn is_silent(&self, password: &Password) -> bool {
         password.fixed().is_none() && self.source_of(password).is_silent()
     }

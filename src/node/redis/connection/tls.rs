@@ -20,7 +20,7 @@ use tokio_rustls::rustls::{
     SignatureScheme,
 };
 
-use crate::config::{TlsConfig, text_file};
+use crate::config::TlsConfig;
 use crate::node::redis::connection::system_roots;
 use crate::proto::node::message::NodeErrorKind;
 
@@ -253,8 +253,7 @@ fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
 #[expect(clippy::disallowed_methods, reason = "part of `connector`")]
 fn pem(path: &Path) -> io::Result<Vec<u8>> {
     let bytes = std::fs::read(path).map_err(|error| about(path, error))?;
-    let text = text_file::decode(bytes.clone());
-    Ok(text.map_or(bytes, String::into_bytes))
+    Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned().into())
 }
 
 /// Returns the kind of a TLS error, and advice to append to its message.

@@ -93,7 +93,7 @@ const RULES: [Rule; 19] = [
         Codes(&["NOAUTH", "WRONGPASS"]),
         Denied,
         Ends,
-        "the server rejects the credentials: check user and password in the node's url",
+        "the server rejects the credentials: check user and password in the node's url (those of a rediss:// node are never sent without TLS)",
     ),
     rule(
         Codes(&["NOPERM"]),

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::find_node;
 use crate::membership::configuration::topology::{Node, Topology};
 
+pub(super) const FORBID_INIT: &str = "[router]: set init = \"never\"";
+pub(super) const RESTORE_INIT: &str = "[router]: set init back to what it was";
+
 /// Returns the edits from a file that describes `old` to one that describes `new`.
 pub(super) fn between(old: &Topology, new: &Topology, other_logins: &[String]) -> Vec<String> {
     let mut edits = Vec::new();

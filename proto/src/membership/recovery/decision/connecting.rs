@@ -60,6 +60,7 @@ fn first_view(seeds: &Poll, known: &Knowledge) -> Result<Decision, Decision> {
     }
     let (servers, topology) = (seeds.all()?, known.configured.clone());
     check_may_start(known, Refusal::NoState)?;
+    known.check_new_setup().map_err(Refusal::Setup)?;
     let goal = if known.is_for_force {
         Goal::force_without_view(topology, known.is_file())
     } else {

@@ -37,9 +37,13 @@ pub struct Knowledge {
     pub is_unused: bool,
     /// Whether the cluster's key prefix replaces the configured one.
     pub adopts_key_prefix: bool,
+    /// Whether the number of replicas is the user's choice, and not the default.
+    pub has_chosen_replicas: bool,
     /// Whether the process connects for a force. It then accepts a view that is only stored, tolerates
     /// unusable servers, and treats a first start as forced.
     pub is_for_force: bool,
+    /// Whether an operator runs the process to readmit nodes, so that it takes no lock.
+    pub is_for_recovery: bool,
     /// Whether polls give every node the full timeout.
     pub awaits_slow_nodes: bool,
     /// The latest view, which the servers may have lost since.
@@ -57,7 +61,9 @@ impl Knowledge {
             may_bootstrap: true,
             is_unused: false,
             adopts_key_prefix: false,
+            has_chosen_replicas: false,
             is_for_force: false,
+            is_for_recovery: false,
             awaits_slow_nodes: false,
             latest: None,
             member_views: BTreeMap::new(),
@@ -139,18 +145,10 @@ impl Knowledge {
         if served == own || !self.adopts_key_prefix || self.source == Source::StrictFile {
             return Ok(());
         }
-        Err(match view.topology().decoded_key_prefix() {
-            Some(prefix) => Decision::Learn(Update::KeyPrefix(prefix)),
-            None if served == DEFAULT_KEY_PREFIX => {
-                Decision::Learn(Update::KeyPrefix(served.into()))
-            }
-            None => {
-                let difference = format!(
-                    "router.key_prefix is \"{served}\" in the cluster and \"{own}\" in the configuration; the cluster stores only the start of a long prefix, so it must be configured"
-                );
-                Refusal::Mismatch(view.id(), difference).into()
-            }
-        })
+        // A long prefix is stored only in part, and `check_setup` asks for it.
+        let prefix = view.topology().decoded_key_prefix();
+        let prefix = prefix.or_else(|| (served == DEFAULT_KEY_PREFIX).then(|| served.into()));
+        prefix.map_or(Ok(()), |it| Err(Decision::Learn(Update::KeyPrefix(it))))
     }
 
     /// Learns `view` for later bootstraps, if one of the `servers` is its member. A view that only a

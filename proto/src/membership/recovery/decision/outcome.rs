@@ -144,12 +144,23 @@ pub enum Refusal {
     Mismatch(ViewId, String),
     /// This view is less safe than configured.
     LessSafe(ViewId, Box<Shortfall>),
+    /// The configured nodes would become a cluster in which keys have two holders.
+    Setup(UnsafeSetup),
     /// This stored view and the configuration each have a node that the other lacks (T5).
     Diverges(Arc<View>),
     /// A server has a view that a bootstrap would not stop (T11).
     Conflict(Conflict),
     /// A member may serve another cluster (T6).
     ForeignMember(RestartObstacle),
+}
+
+/// What is wrong with a configuration, and the corrected setting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnsafeSetup {
+    /// The setting, and what it would cause.
+    pub problem: String,
+    /// What to write instead.
+    pub remedy: String,
 }
 
 impl From<Refusal> for Decision {

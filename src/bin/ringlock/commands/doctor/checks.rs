@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use ringlock::node::redis::inspect::{Inspector, Server};
 use ringlock::proto::membership::identity::{follows_failovers, names_redis_cluster};
 use ringlock::proto::node::lossy::Lossy;
-use ringlock::{Config, NodeError, NodeErrorKind};
+use ringlock::{Config, ConfigError, NodeError, NodeErrorKind};
 
 use crate::checklist::Report;
 
@@ -93,8 +93,12 @@ pub(crate) async fn check_scheduling_latency(report: &mut Report) {
     report.warn("processor", None, detail, remedy);
 }
 
-/// Checks each server individually.
-pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Report) {
+/// Checks each server individually. `has_readers` says whether shared leases are enabled.
+pub(crate) async fn servers(
+    snapshot: &mut ClusterSnapshot<'_>,
+    has_readers: bool,
+    report: &mut Report,
+) {
     let prefix = snapshot
         .view
         .as_ref()
@@ -121,13 +125,7 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
             coverage(name, seen, report).await;
             slot_migration(name, seen, report);
         }
-        match seen.inspector.load_scripts().await {
-            Ok(()) => report.ok("scripts", Some(name), "scripts can be loaded"),
-            Err(error) => {
-                let remedy = "let the user run EVALSHA and SCRIPT LOAD";
-                report.fail("scripts", Some(name), error.to_string(), remedy);
-            }
-        }
+        scripts(name, seen, report).await;
         if seen.facts.lossy() == Some(Lossy::Opaque) {
             opaque_server(name, seen, report).await;
         }
@@ -162,7 +160,31 @@ pub(crate) async fn servers(snapshot: &mut ClusterSnapshot<'_>, report: &mut Rep
                 report.fail("writes", Some(name), error.to_string(), remedy);
             }
         }
+        if has_readers {
+            readers(name, seen, report).await;
+        }
         waiting(name, &server_report.node.server, report).await;
+    }
+}
+
+async fn scripts(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
+    match seen.inspector.load_scripts().await {
+        Ok(()) => report.ok("scripts", Some(name), "scripts can be loaded"),
+        Err(error) => {
+            let remedy = "let the user run EVALSHA and SCRIPT LOAD";
+            report.fail("scripts", Some(name), error.to_string(), remedy);
+        }
+    }
+}
+
+/// Checks that the user may run the commands of read locks.
+async fn readers(name: &str, seen: &mut Inspection<'_>, report: &mut Report) {
+    match seen.inspector.reader_denial().await {
+        Ok(None) => report.ok("read locks", Some(name), "the user may take read locks"),
+        Ok(Some(error)) | Err(error) => {
+            let remedy = "allow the user the row `shared_leases` under \"ACL permissions\" in the guide's Reference page";
+            report.fail("read locks", Some(name), error.to_string(), remedy);
+        }
     }
 }
 
@@ -406,11 +428,12 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
     differences.sort_by_key(Vec::len);
     let differences = &differences[0];
     let is_split = is_split(snapshot);
+    let conflict = key_prefix::check(&config, view.topology());
     for difference in differences {
         let remedy = if is_split {
             SPLIT_ADVICE
-        } else if key_prefix::conflict(&config, view.topology()).is_some() {
-            Config::KEY_PREFIX_REMEDY
+        } else if let Err(ConfigError::Conflict { remedy, .. }) = &conflict {
+            remedy
         } else {
             "give all routers the same configuration, or change the cluster with `ringlock plan` and `ringlock apply`"
         };

@@ -44,8 +44,8 @@ pub(super) fn check(
             report.fail(CHECK, None, detail, remedy);
         }
         (OnDataLoss::Wait, OnDataLoss::Continue) if config.router.init != Init::Never => {
-            let detail = "the cluster waits after a data loss, but on empty servers this process recreates it at once, and a key can have two holders";
-            let remedy = "remove on_data_loss here, or run `ringlock plan on-data-loss continue`";
+            let detail = "a process with this configuration is refused: the cluster waits after a data loss, but on empty servers this process would recreate it at once";
+            let remedy = "remove on_data_loss here; or set init to never, and run `ringlock plan on-data-loss continue`";
             report.fail(CHECK, None, detail, remedy);
         }
         (OnDataLoss::Wait, _) if config.router.init == Init::Now && snapshot.view.is_some() => {
@@ -67,12 +67,29 @@ pub(super) fn check(
             report.ok(CHECK, None, detail);
         }
     }
-    if served == OnDataLoss::Wait {
-        for server in &snapshot.server_reports {
-            if let Ok(seen) = &server.seen {
-                check_evictions(&server.name, &seen.facts, report);
-            }
+    for server in &snapshot.server_reports {
+        match (&server.seen, served) {
+            (Ok(seen), OnDataLoss::Wait) => check_evictions(&server.name, &seen.facts, report),
+            (Ok(seen), OnDataLoss::Continue) => check_policy(&server.name, &seen.facts, report),
+            (Err(_), _) => {}
         }
+    }
+}
+
+/// Warns of a cache that does not keep what was used last. A new lock has the fewest uses and often the
+/// shortest TTL, and routers only read their metadata.
+fn check_policy(name: &str, facts: &Facts, report: &mut Report) {
+    let policy = facts.info("maxmemory_policy").unwrap_or_default();
+    if facts.can_evict()
+        && ["-lfu", "-lrm", "-ttl", "-random"]
+            .iter()
+            .any(|it| policy.ends_with(it))
+    {
+        let detail = format!(
+            "when the server is full, {policy} evicts locks or metadata that are in use, and a key then has two holders"
+        );
+        let remedy = "set maxmemory-policy to allkeys-lru or noeviction";
+        report.warn("evictions", Some(name), detail, remedy);
     }
 }
 

@@ -22,6 +22,12 @@ pub(super) fn check(given: &Config, config: &Config, view: &View, report: &mut R
     for (detail, remedy) in settings.url_setting_problems(view.target()) {
         report.warn("url settings", None, detail, remedy);
     }
+    // A connect does not warn of this: only a read lock depends on it, and that fails with the remedy.
+    if given.router.shared_leases && !view.target().shared_leases {
+        let detail = "shared_leases is set to true, but the cluster has them off";
+        let remedy = "call Router::ensure_shared_leases, or use `ringlock plan shared-leases on`";
+        report.warn("url settings", None, detail, remedy);
+    }
     let members = &view.target().nodes;
     let is_given = |name: &str| {
         let mut nodes = config.nodes.iter();
@@ -37,7 +43,7 @@ pub(super) fn check(given: &Config, config: &Config, view: &View, report: &mut R
         report.ok(CHECK, None, format!("{found}, and init is never"));
     } else {
         let detail = format!(
-            "{found}: if those servers lose their data, a process with this list creates a second cluster on them, and a key can have two holders"
+            "{found}: if those servers lose their data, a process with this list creates a cluster without the others; unless they are a majority, it is refused"
         );
         let remedy = format!(
             "list all nodes (add {}), or set init to never with --no-init or RINGLOCK_INIT=never",
@@ -61,11 +67,7 @@ pub(super) fn check_key_prefix(config: &Config, view: &View, report: &mut Report
         && config.router.init != Init::Never
     {
         let detail = "the cluster's key_prefix is not configured here: if the servers lose their data, this process recreates the cluster with another prefix, and a key can have two holders";
-        let remedy = if config.has_key_prefix_from_url() {
-            Config::KEY_PREFIX_REMEDY
-        } else {
-            "set key_prefix in the file or URL, or set init to never with --no-init or RINGLOCK_INIT=never"
-        };
+        let remedy = "set key_prefix in the file or URL, or set init to never with --no-init or RINGLOCK_INIT=never";
         report.fail("key prefix", None, detail, remedy);
     }
 }

@@ -30,7 +30,7 @@ pub(super) async fn check_joining_nodes(
     let mut snapshot = newcomers.snapshot_without_view().await;
     snapshot.set_on_data_loss(view.on_data_loss());
     let hosts = shared_hosts(&snapshot, members, view);
-    checks::servers(&mut snapshot, &mut report).await;
+    checks::servers(&mut snapshot, view.target().shared_leases, &mut report).await;
     for (index, server_report) in snapshot.server_reports.iter().enumerate() {
         let (name, Ok(seen)) = (&*server_report.name, &server_report.seen) else {
             continue;
