@@ -15,7 +15,9 @@ use ringlock::proto::node::lock_table::LockTable;
 use ringlock::proto::node::message::{Reply, Request};
 use ringlock::proto::time::Instant;
 use ringlock::rebalancer::RebalanceError;
-use ringlock::{Config, Error, Init, NodeConfig, NodeError, NodeErrorKind, RouterBuilder};
+use ringlock::{
+    Config, ConfigError, Error, Init, NodeConfig, NodeError, NodeErrorKind, RouterBuilder,
+};
 use ringlock_test_support::ms;
 
 const TABLE: &str = "tests/cluster/decisions.txt";
@@ -176,6 +178,7 @@ fn describe_error(error: &Error) -> String {
         Error::Uninitialised { .. } => "uninitialized".into(),
         Error::TwoClusters { first, second } => format!("split-{first}{second}"),
         Error::ConflictingViews { .. } => "conflict".into(),
+        Error::Config(ConfigError::Conflict { .. }) => "unsafe".into(),
         Error::Node(cause) => format!("unusable-{}", cause.node),
         other => panic!("{other}"),
     }

@@ -49,8 +49,8 @@ pub(crate) fn gaps(settings: &Settings, records: &[Record]) -> Vec<String> {
         let count = |kinds: &[SetupKind]| kinds.iter().filter(|&&it| it == kind).count();
         let (granted, refused) = (count(&granted), count(&refused));
         println!("jobs with {kind:?}: {granted} granted, {refused} refused");
-        // Refusing a stale file is safe. The other configurations are correct, and must work.
-        let may_be_refused = !matches!(kind, SetupKind::Current | SetupKind::Urls);
+        // Refusing a stale file or a partial list is safe. The current configuration must work.
+        let may_be_refused = kind != SetupKind::Current;
         if granted == 0 && !(may_be_refused && refused > 0) {
             gaps.push(format!("no job with {kind:?} got a lock"));
         }
