@@ -21,8 +21,9 @@ use tokio::sync::watch;
 
 use crate::server::HOST;
 
-/// The threads that look for callers. Without a limit, a backlog would take over the machine.
-const SEARCHERS: usize = 4;
+/// The threads that forward bytes, and those that look for callers. On a busy machine, one thread gets too
+/// small a share of the CPU for a hundred connections per second. Without a limit, a backlog would take over.
+const THREADS: usize = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
@@ -69,7 +70,9 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new() -> Self {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        builder.worker_threads(1).max_blocking_threads(SEARCHERS);
+        builder
+            .worker_threads(THREADS)
+            .max_blocking_threads(THREADS);
         let runtime = builder.enable_all().build();
         Self {
             state: watch::Sender::default(),
