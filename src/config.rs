@@ -683,7 +683,7 @@ impl Config {
         let fewest = overrides.fold(topology.replicas, usize::min);
         (fewest < nodes).then(|| (
             format!("{PROBLEM}, because a key is locked on only {fewest} of the {nodes} nodes"),
-            "while such clients run, use only their servers, and set replicas to the number of nodes (in a running cluster, with `ringlock plan`); if none is left, nothing is needed".into(),
+            "while such clients run, use only their servers, and set replicas to the number of nodes (in a running cluster, with `ringlock plan`); if none is left, state replicas in every process, even if it is 1, because only such a process can recreate the cluster".into(),
         ))
     }
 }

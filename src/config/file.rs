@@ -72,7 +72,10 @@ impl FromStr for Config {
 /// Shows neither the line nor a value of the wrong type, because they may have a password.
 fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
     let message = match error.message().rsplit_once(", expected ") {
-        Some((_, "a sequence")) => "this section needs double brackets, as in [[node]]".into(),
+        Some(("invalid type: map", _) | (_, "a sequence")) => {
+            "wrong brackets: write [router], [ring] and [tls], but other sections as in [[node]]"
+                .into()
+        }
         Some((found, expected))
             if found.starts_with("invalid type") || found.starts_with("invalid value") =>
         {
@@ -149,6 +152,7 @@ mod tests {
                 "[router]\nmax-ttl = '3s'",
                 "unknown field `max-ttl`, expected one of",
             ),
+            ("[[router]]\nttl = '3s'", "write [router]"),
             (
                 "[Router]",
                 "unknown field `Router`, expected one of `router`",

@@ -120,6 +120,10 @@ impl NodeUrl {
                     .into(),
             );
         }
+        let after_login = place.rsplit('@').next().unwrap_or_default();
+        if kind != Kind::Socket && after_login.contains('&') {
+            return Err("has an & before its query: the parameters begin with ?".into());
+        }
         let ends_login = |(name, value): &(&str, &str)| {
             name.contains('@') || kind == Kind::Server && value.contains('@')
         };
@@ -544,6 +548,7 @@ mod tests {
                 assert_eq!(url("redis", field), url("rediss", ""), "{field}");
             }
             assert_eq!(url("redis", "ssl=False"), url("redis", ""));
+            assert_eq!(url("rediss", "ssl=1&tls"), url("rediss", ""));
             for field in [
                 "SSL=true",
                 "tls=1",
@@ -661,7 +666,7 @@ mod tests {
             ("'redis://:s3cret@h'", "begins with '\\''"),
             ("redis://a;redis://:s3cret@b", "commas between them"),
             ("redis://h?family=0?ssl=true", "a second ?"),
-            ("redis://h?family=0;ssl=true", "separate them with &"),
+            ("redis://h?family=0;ssl=true", "separate parameters with &"),
             (
                 "redis://h?init=never",
                 "with a file or the builder, set it there",

@@ -16,10 +16,16 @@ pub(super) fn split(url: &str) -> Result<(&str, Vec<Parameter<'_>>), String> {
     let parameters = fields.map(|field| field.split_once('=').unwrap_or((field, "")));
     let parameters: Vec<_> = parameters.collect();
     let hides_another = |(_, value): &Parameter<'_>| {
-        (value.split_once(';')).is_some_and(|(_, rest)| rest.contains('='))
+        let rest = value.split_once(is_foreign_separator);
+        rest.is_some_and(|(_, it)| it.contains('='))
     };
-    if parameters.iter().any(hides_another) {
-        return Err("has a ; between parameters: separate them with &, and write %3B for a ; in a value or password".into());
+    if query.contains("://") || parameters.iter().any(hides_another) {
+        return Err("has a parameter or URL inside a parameter: separate parameters with & and URLs with commas, and percent-encode a ;, comma or space in a value".into());
     }
     Ok((address, parameters))
+}
+
+/// Returns true for the characters with which other clients separate parameters.
+pub(super) fn is_foreign_separator(char: char) -> bool {
+    matches!(char, ';' | ',') || char.is_whitespace()
 }

@@ -83,9 +83,10 @@ impl UrlSettings {
 
     fn insert(&mut self, name: &str, encoded: &str) -> Result<(), String> {
         // The text may be the end of a password that has a `?`, so it is not shown.
-        if encoded.contains(['@', '#', '"', '\'']) {
+        if encoded.contains(['@', '#', '"', '\'']) || encoded.contains(query::is_foreign_separator)
+        {
             return Err(format!(
-                "has an @, a # or a quote after {name}: write the value without quotes, and percent-encode these characters in a value or password"
+                "has an @, #, ;, comma, space or quote after {name}: write the value without quotes, and percent-encode these characters in a value or password"
             ));
         }
         let invalid = |problem| format!("has an invalid {name}: {problem}");
@@ -151,6 +152,7 @@ fn parse(values: impl IntoIterator<Item = (String, Value)>) -> Result<RouterConf
 /// Returns the setting that a parameter of this name was probably meant to be.
 #[cfg(feature = "redis")]
 pub(super) fn setting_like(name: &str) -> Option<&'static str> {
+    let name = name.rsplit(['.', ';']).next()?;
     let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
     let mut own = SETTINGS.into_iter().filter(|it| !COMMON_NAMES.contains(it));
     own.find(|it| plain(it) == plain(name))
@@ -182,7 +184,12 @@ impl Config {
         let own = settings.router();
         let pairs: [(&str, &dyn Debug, &dyn Debug); 4] = [
             ("failover", &own.failover, &served.failover()),
-            ("replicas", &own.replicas, &served.replicas),
+            // More replicas than the cluster has are refused.
+            (
+                "replicas",
+                &own.replicas.min(served.replicas),
+                &served.replicas,
+            ),
             ("max_ttl", &own.max_ttl, &served.max_ttl()),
             ("view_lease", &own.view_lease, &served.view_lease()),
         ];
@@ -317,7 +324,7 @@ mod tests {
             ("redis://a?on_data_loss", "`wait` or `continue`"),
             (
                 "redis://a?on-data-loss=continue",
-                "on-data-loss: in a list of URLs, write on_data_loss",
+                "in a list of URLs, write on_data_loss",
             ),
             (
                 "redis://a?init=wait,redis://b?init=never",
@@ -325,6 +332,10 @@ mod tests {
             ),
             ("redis://a,redis://b?ssl=true", "TLS"),
             ("redis://a?db=3", "/3"),
+            ("redis://a?pool=4;redis://b", "URLs with commas"),
+            ("redis://a?pool=4,ssl=true", "parameters with &"),
+            ("redis://a?key_prefix=a:,b:1", "percent-encode"),
+            ("redis://a&init=never", "begin with ?"),
             ("redis://a?replicas=three", "invalid replicas"),
             ("redis://a?max_ttl=600", "invalid max_ttl"),
             ("redis://a?wait=true", "invalid wait"),

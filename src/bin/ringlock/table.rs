@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use comfy_table::{ColumnConstraint, ContentArrangement, presets};
+use comfy_table::{ColumnConstraint, ContentArrangement, Width, presets};
 use console::{Term, measure_text_width, style};
 
 /// The column separator.
@@ -80,6 +80,9 @@ impl Table {
             .last_mut()
             .into_iter()
             .for_each(|it| *it = MIN_CELL_WIDTH.min(*it));
+        // Only the last column is wrapped, so that no name or address is split.
+        let least = widths.iter().map(|&it| it.saturating_add(GAP.len() as u16));
+        table.set_constraints(least.map(|it| ColumnConstraint::LowerBoundary(Width::Fixed(it))));
         let mut hidden = Vec::new();
         for name in self.optional_columns {
             let needed = widths
@@ -208,6 +211,11 @@ mod tests {
                        b     absent\n\
                        (hidden columns: size; see -o json)";
         assert_eq!(nodes().fit(Some(42)), without);
+        assert!(
+            nodes()
+                .fit(Some(10))
+                .contains("a     serving  nothing that is worth a\n")
+        );
         assert_eq!(Table::default().fit(Some(30)), "");
     }
 

@@ -28,7 +28,7 @@ pub(crate) fn check_replicas(config: &Config, view: &View) -> Result<(), Error> 
         serving: view.id(),
         differences: format!("replicas is {served} in the cluster and {required} here"),
         remedy: format!(
-            "run `ringlock plan replicas {required} --out plan.json`, then `ringlock apply plan.json`"
+            "run `ringlock plan replicas {required} --out plan.json`, then `ringlock apply plan.json`; or, if the cluster was changed on purpose, set replicas = {served} here"
         ),
     })
 }

@@ -56,6 +56,7 @@ impl<'a> Fields<'a> {
                 }
                 ("ssl" | "tls", "true") => is_tls = true,
                 ("ssl" | "tls", "false") if !is_tls => {}
+                ("ssl" | "tls", _) if has_tls_scheme => {}
                 ("ssl" | "tls", _) => return Err(unclear_tls(name)),
                 _ => {}
             }
@@ -80,7 +81,7 @@ fn check_ignorable(name: &str, is_tls: bool, help: &str) -> Result<(), String> {
     let shown = if is_word(name) { name } else { "(…)" };
     if let Some(setting) = setting_like(name) {
         Err(format!(
-            "has the parameter {name}: in a list of URLs, write {setting}; with a file or the builder, set it there instead"
+            "has the parameter {name}: remove it if it is for another client; otherwise, in a list of URLs, write {setting}, and with a file or the builder, set it there"
         ))
     } else if has_any(&SECRET_NAMES) || has_any(&USER_NAMES) || plain == "tag" {
         Err(format!("has a login or tag in the wrong place: {help}"))

@@ -62,6 +62,10 @@ fn a_list_needs_a_majority_of_the_nodes_unless_it_never_creates_a_cluster() {
     assert_eq!(job(&testbed, &list(&urls[..3], "")).code, 0);
     let aliases = list(&urls[..4], "").replace("127.0.0.1", "localhost");
     assert_eq!(job(&testbed, &aliases).code, 0);
+    // An alias of a server that has lost its data still counts.
+    testbed.servers[0].flush();
+    let aliases = list(&urls[..3], "").replace("127.0.0.1", "localhost");
+    assert_eq!(job(&testbed, &aliases).code, 0);
 }
 
 #[test]
@@ -110,6 +114,7 @@ fn a_process_can_start_at_every_step_of_growing_and_sharding() {
     change(&testbed, "replicas 1", &sharded, &sharded);
     let run = job(&testbed, &quorum);
     assert!(run.code == 3 && run.stderr.contains("less safe"), "{run:?}");
+    testbed.both(&["--nodes", &quorum, "doctor"], 4);
 }
 
 #[test]

@@ -100,7 +100,11 @@ fn the_database_and_tls_parameters_of_other_clients_are_never_dropped_silently()
     let (testbed, url) = server();
     for (rest, code, text) in [
         ("?dbindex=2", 2, "may select a database"),
-        ("/1?pool=4;defaultDatabase=2", 2, "separate them with &"),
+        (
+            "/1?pool=4;defaultDatabase=2",
+            2,
+            "separate parameters with &",
+        ),
         ("?parameters%5Bdatabase%5D=2", 2, "may select a database"),
         ("?scheme=tls", 2, "write rediss://"),
         ("?ssl[cafile]=ca.pem", 2, "write rediss://"),

@@ -2,11 +2,13 @@
 //!
 //! Such a change moves no key, and takes one vote instead of a joint phase.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::lease::{Key, MAX_PERMITS};
-use crate::membership::configuration::topology::{PermitLimit, Topology, TopologyError};
+use crate::membership::configuration::topology::{
+    PermitLimit, Topology, TopologyError, longest_match,
+};
 use crate::membership::configuration::view::{View, topologies};
 use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 
@@ -94,12 +96,12 @@ enum Missing {
 /// What a router needs its cluster to have, and what one view lacks of that.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Additions {
-    /// The prefixes that are configured or were asked for.
-    prefixes: Arc<BTreeSet<String>>,
+    /// The prefixes that the router relies on, each with the number that it last asked for.
+    prefixes: Arc<BTreeMap<String, u16>>,
     missing: BTreeMap<String, Missing>,
     wants_shared_leases: bool,
-    /// The configured topology and the one found by the connect, if their limits differ.
-    mismatch: Option<Arc<[Topology; 2]>>,
+    /// The configured limits that the cluster did not have at the connect. An operator may raise the others.
+    caps: Arc<[PermitLimit]>,
 }
 
 impl Additions {
@@ -109,9 +111,9 @@ impl Additions {
         let Addition::Permits(PermitLimit { prefix, permits }) = addition else {
             return !std::mem::replace(&mut self.wants_shared_leases, true);
         };
-        let is_new = !self.prefixes.contains(&prefix);
+        let is_new = self.prefixes.get(&prefix) != Some(&permits);
         if is_new {
-            Arc::make_mut(&mut self.prefixes).insert(prefix.clone());
+            Arc::make_mut(&mut self.prefixes).insert(prefix.clone(), permits);
         }
         self.missing
             .entry(prefix)
@@ -129,12 +131,20 @@ impl Additions {
 
     /// Records the `view` that a router with the `configured` topology has connected to.
     pub fn on_connect(&mut self, configured: &Topology, view: &View) {
-        let prefixes = configured.permits.iter().map(|it| it.prefix.clone());
-        Arc::make_mut(&mut self.prefixes).extend(prefixes);
+        let is_cap = |it: &&PermitLimit| entry(view, &it.prefix) != Some(it.permits);
+        self.caps = configured.permits.iter().filter(is_cap).cloned().collect();
+        // The cluster may have a configured limit's semaphores under a shorter prefix.
+        let inherited = self
+            .caps
+            .iter()
+            .filter_map(|it| longest_match(&view.topology().permits, it.prefix.as_bytes()));
+        let prefixes = Arc::make_mut(&mut self.prefixes);
+        for limit in configured.permits.iter().chain(inherited) {
+            prefixes
+                .entry(limit.prefix.clone())
+                .or_insert(limit.permits);
+        }
         self.wants_shared_leases |= configured.shared_leases && view.has_shared_leases();
-        let differs =
-            !configured.permits.is_empty() && configured.permits != view.topology().permits;
-        self.mismatch = differs.then(|| Arc::new([configured.clone(), view.topology().clone()]));
         self.settle(view);
     }
 
@@ -166,13 +176,12 @@ impl Additions {
     /// Returns true if `text` begins with a prefix that the router needs.
     fn covers(&self, text: &str) -> bool {
         let mut starts = (1..=text.len()).filter_map(|end| text.get(..end));
-        starts.any(|it| self.prefixes.contains(it))
+        starts.any(|it| self.prefixes.contains_key(it))
     }
 
     /// Returns how many permits of the semaphore `key` the router may use under `view`.
     ///
-    /// That is at most the configured number, unless the cluster had exactly that number at the connect: then an
-    /// operator has raised it since.
+    /// The longest prefix decides, among those of the view and the router's own. If both have it, the lower limit does.
     ///
     /// # Errors
     /// [`Pending`]: the limit in `view` is not the semaphore's own.
@@ -185,7 +194,7 @@ impl Additions {
         {
             return Err(Pending);
         }
-        Ok(view.permits(key).map(|it| self.capped(name, it)))
+        Ok(view.permits(key).map(|it| self.capped(view, name, it)))
     }
 
     /// Like [`Self::permits`], for the semaphores that have the limit of `prefix`.
@@ -194,14 +203,16 @@ impl Additions {
     /// [`Pending`].
     pub fn permits_of_prefix(&self, view: &View, prefix: &str) -> Result<u16, Pending> {
         let permits = entry(view, prefix).filter(|_| !self.missing.contains_key(prefix));
-        Ok(self.capped(prefix.as_bytes(), permits.ok_or(Pending)?))
+        Ok(self.capped(view, prefix.as_bytes(), permits.ok_or(Pending)?))
     }
 
-    fn capped(&self, name: &[u8], permits: u16) -> u16 {
-        let cap = self.mismatch.as_deref().and_then(|[configured, found]| {
-            (configured.permits_of(name)).filter(|&own| found.permits_of(name) != Some(own))
-        });
-        permits.min(cap.unwrap_or(permits))
+    fn capped(&self, view: &View, name: &[u8], permits: u16) -> u16 {
+        let applies = |cap: &&PermitLimit| {
+            let mut stored = topologies(view).map(|it| longest_match(&it.permits, name));
+            stored.any(|it| it.is_none_or(|it| it.prefix.len() <= cap.prefix.len()))
+        };
+        let cap = longest_match(&self.caps, name).filter(applies);
+        cap.map_or(permits, |it| it.permits.min(permits))
     }
 
     /// Returns whether `view` allows shared leases.
@@ -350,5 +361,21 @@ mod tests {
         let additions = additions.followed_by(&first, &raised);
         let limits = ["a/x", "b/x", "c/x"].map(|it| permits(&additions, &raised, it));
         assert_eq!(limits, [2, 9, 2].map(|it| Ok(Some(it))));
+    }
+
+    #[test]
+    fn a_configured_limit_caps_no_longer_prefix_and_outlasts_a_loss() {
+        let first = view(1, "one", &[("a/", 2), ("a/big", 9), ("b/", 2)]);
+        let mut additions = Additions::default();
+        additions.on_connect(&topology(&[("a/", 1), ("b/x", 2)]), &first);
+        assert_eq!(permits(&additions, &first, "a/big"), Ok(Some(9)));
+        let recreated = view(2, "two", &[]);
+        let additions = additions.followed_by(&first, &recreated);
+        let restored = additions.next_view(&recreated).unwrap();
+        assert_eq!(restored.topology().permits, first.topology().permits);
+        let additions = additions.followed_by(&recreated, &restored);
+        let raised = view(4, "two", &[("b/", 9)]);
+        let additions = additions.followed_by(&restored, &raised);
+        assert_eq!(permits(&additions, &raised, "b/x"), Ok(Some(2)));
     }
 }

@@ -260,13 +260,16 @@ impl Topology {
     /// Returns the permit limit of the semaphore `text` from the longest matching prefix, or `None`
     /// if no prefix matches.
     pub fn permits_of(&self, text: impl AsRef<[u8]>) -> Option<u16> {
-        let text = text.as_ref();
-        self.permits
-            .iter()
-            .filter(|limit| text.starts_with(limit.prefix.as_bytes()))
-            .max_by_key(|limit| limit.prefix.len())
-            .map(|limit| limit.permits)
+        longest_match(&self.permits, text.as_ref()).map(|limit| limit.permits)
     }
+}
+
+/// Returns the one of `limits` that has the longest prefix of the semaphore `name`.
+pub(crate) fn longest_match<'l>(limits: &'l [PermitLimit], name: &[u8]) -> Option<&'l PermitLimit> {
+    let matching = limits
+        .iter()
+        .filter(|it| name.starts_with(it.prefix.as_bytes()));
+    matching.max_by_key(|it| it.prefix.len())
 }
 
 // Applications see this type in `ringlock::rebalancer`, and do not need these functions.

@@ -41,9 +41,9 @@ impl Knowledge {
                 remedy: format!("remove on_data_loss, or use an empty database; while you switch the cluster, set {NEVER}"),
             });
         }
-        // A server that has lost its data cannot show which member an alias leads to.
-        let is_identifiable = members.is_some_and(|it| it.can_vote(view));
-        if is_identifiable && !topologies(view).any(|it| lists_majority(seeds, view, it)) {
+        let lacks_majority =
+            |members| !topologies(view).any(|it| lists_majority(seeds, members, view, it));
+        if members.is_some_and(lacks_majority) {
             let nodes = view.target().nodes.iter();
             let addresses: Vec<_> = nodes.map(|it| &*it.address).collect();
             return Err(UnsafeSetup {
@@ -100,7 +100,7 @@ pub fn check_key_prefix(configured: &Topology, served: &Topology) -> Result<(), 
 }
 
 /// Returns true if `seeds` may include a majority of the nodes of `topology`, which is one of `view`.
-fn lists_majority(seeds: &Poll, view: &View, topology: &Topology) -> bool {
+fn lists_majority(seeds: &Poll, members: &Poll, view: &View, topology: &Topology) -> bool {
     let may_be_member = |seed: &&Observation| {
         // An address that does not answer may lead to any node.
         let Ok(status) = &seed.status else {
@@ -110,5 +110,10 @@ fn lists_majority(seeds: &Poll, view: &View, topology: &Topology) -> bool {
         (topology.nodes.iter())
             .any(|it| identified == Some(&it.name) || is_same_node(it, (&seed.name, &seed.address)))
     };
-    seeds.servers.iter().filter(may_be_member).count() >= majority(topology.nodes.len())
+    let (known, unknown): (Vec<_>, Vec<_>) = seeds.servers.iter().partition(may_be_member);
+    // A server that has lost its data cannot show which member an alias leads to.
+    let lost = members
+        .answers()
+        .filter(|(_, it)| identify(view, it).is_none());
+    known.len() + unknown.len().min(lost.count()) >= majority(topology.nodes.len())
 }

@@ -22,6 +22,14 @@ pub(super) fn check(given: &Config, config: &Config, view: &View, report: &mut R
     for (detail, remedy) in settings.url_setting_problems(view.target()) {
         report.warn("url settings", None, detail, remedy);
     }
+    let (own, served) = (given.router.replicas, view.target().replicas);
+    if own > served {
+        let detail = format!(
+            "replicas is set to {own}, but the cluster has {served}, so a process with these URLs is refused"
+        );
+        let remedy = format!("set replicas={served}, or apply `ringlock plan replicas {own}`");
+        report.fail("url settings", None, detail, remedy);
+    }
     // A connect does not warn of this: only a read lock depends on it, and that fails with the remedy.
     if given.router.shared_leases && !view.target().shared_leases {
         let detail = "shared_leases is set to true, but the cluster has them off";
