@@ -88,7 +88,7 @@ pub struct Config {
     #[serde(default, rename = "override")]
     pub overrides: Vec<Override>,
     /// The permit limits of semaphores, by key prefix. This is a cluster-wide setting. A router that
-    /// finds a higher limit in the cluster keeps to its own.
+    /// finds a higher limit for the same or a shorter prefix keeps to its own.
     #[serde(default)]
     pub permits: Vec<PermitLimit>,
     /// Lease retention times for specific key prefixes.

@@ -1,5 +1,6 @@
 //! The current view and its nodes.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,7 @@ pub(crate) struct Membership {
     /// Called after each switch to a newer view.
     on_change: Box<dyn Fn() + Send + Sync>,
     reconciler: Mutex<Option<AbortHandle>>,
+    reported_limits: Mutex<BTreeSet<(String, u16)>>,
     origin: ProcessOrigin,
 }
 
@@ -55,6 +57,7 @@ impl Membership {
             counters,
             on_change: Box::new(on_change),
             reconciler: Mutex::default(),
+            reported_limits: Mutex::default(),
             origin: ProcessOrigin::current(),
         })
     }
@@ -93,17 +96,23 @@ impl Membership {
         self.read(|nodes| nodes.view.max_ttl())
     }
 
-    /// Makes the reconciler propose `addition` if the cluster lacks it. Returns false if the router
-    /// already needed it.
-    pub(crate) fn want(&self, addition: Addition) -> bool {
+    /// Makes the reconciler propose `addition` if the cluster lacks it.
+    pub(crate) fn want(&self, addition: Addition) {
         let (_switching, nodes) = (self.switching.lock(), self.current.load());
         let mut additions = nodes.additions.lock();
-        let is_new = additions.insert(addition);
+        additions.insert(addition);
         // Before the connect, the view is only the configured one.
         if !nodes.handles().is_empty() {
             additions.settle(&nodes.view);
         }
-        is_new
+    }
+
+    /// Warns, once, that the cluster has `served` permits for a prefix for which the program has asked for `own`.
+    pub(crate) fn report_higher_limit(&self, prefix: &str, served: u16, own: u16) {
+        let is_new = self.reported_limits.lock().insert((prefix.into(), served));
+        if is_new {
+            events::higher_limit(prefix, served, own);
+        }
     }
 
     /// Returns the successor of `view` with the wanted additions, if it lacks any. `view` is the current

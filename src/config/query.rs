@@ -15,17 +15,14 @@ pub(super) fn split(url: &str) -> Result<(&str, Vec<Parameter<'_>>), String> {
     let fields = query.split('&').filter(|field| !field.is_empty());
     let parameters = fields.map(|field| field.split_once('=').unwrap_or((field, "")));
     let parameters: Vec<_> = parameters.collect();
-    let hides_another = |(_, value): &Parameter<'_>| {
-        let rest = value.split_once(is_foreign_separator);
-        rest.is_some_and(|(_, it)| it.contains('='))
+    // Other clients separate parameters with these characters.
+    let is_separator = |char: char| matches!(char, ';' | ',') || char.is_whitespace();
+    let hides_another = |(name, value): &Parameter<'_>| {
+        let (_, rest) = value.split_once(is_separator).unwrap_or_default();
+        name.contains("://") || rest.contains("://") || rest.contains('=')
     };
-    if query.contains("://") || parameters.iter().any(hides_another) {
+    if parameters.iter().any(hides_another) {
         return Err("has a parameter or URL inside a parameter: separate parameters with & and URLs with commas, and percent-encode a ;, comma or space in a value".into());
     }
     Ok((address, parameters))
-}
-
-/// Returns true for the characters with which other clients separate parameters.
-pub(super) fn is_foreign_separator(char: char) -> bool {
-    matches!(char, ';' | ',') || char.is_whitespace()
 }

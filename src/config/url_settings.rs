@@ -83,10 +83,9 @@ impl UrlSettings {
 
     fn insert(&mut self, name: &str, encoded: &str) -> Result<(), String> {
         // The text may be the end of a password that has a `?`, so it is not shown.
-        if encoded.contains(['@', '#', '"', '\'']) || encoded.contains(query::is_foreign_separator)
-        {
+        if encoded.contains(['@', '#', '"', '\'']) {
             return Err(format!(
-                "has an @, #, ;, comma, space or quote after {name}: write the value without quotes, and percent-encode these characters in a value or password"
+                "has an @, a # or a quote after {name}: write the value without quotes, and percent-encode these characters in a value or password"
             ));
         }
         let invalid = |problem| format!("has an invalid {name}: {problem}");
@@ -152,7 +151,7 @@ fn parse(values: impl IntoIterator<Item = (String, Value)>) -> Result<RouterConf
 /// Returns the setting that a parameter of this name was probably meant to be.
 #[cfg(feature = "redis")]
 pub(super) fn setting_like(name: &str) -> Option<&'static str> {
-    let name = name.rsplit(['.', ';']).next()?;
+    let name = name.rsplit(';').next()?;
     let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
     let mut own = SETTINGS.into_iter().filter(|it| !COMMON_NAMES.contains(it));
     own.find(|it| plain(it) == plain(name))
@@ -274,11 +273,13 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_may_be_empty_numeric_or_a_variable() {
+    fn a_prefix_may_be_any_text_or_a_variable() {
         for (written, prefix) in [
             ("", ""),
             ("&init=wait", ""),
             ("7", "7"),
+            ("my app,a:", "my app,a:"),
+            ("lock://", "lock://"),
             ("${CARGO_PKG_NAME}/", "ringlock/"),
         ] {
             let config = format!("redis://a?key_prefix={written}")
@@ -334,7 +335,7 @@ mod tests {
             ("redis://a?db=3", "/3"),
             ("redis://a?pool=4;redis://b", "URLs with commas"),
             ("redis://a?pool=4,ssl=true", "parameters with &"),
-            ("redis://a?key_prefix=a:,b:1", "percent-encode"),
+            ("redis://a?key_prefix=a:;redis://b", "URLs with commas"),
             ("redis://a&init=never", "begin with ?"),
             ("redis://a?replicas=three", "invalid replicas"),
             ("redis://a?max_ttl=600", "invalid max_ttl"),

@@ -14,7 +14,6 @@ use crate::proto::membership::additions::{Addition, Pending};
 use crate::proto::membership::topology::PermitLimit;
 use crate::proto::time::with_drift_margin;
 use crate::router::Router;
-use crate::telemetry::events;
 
 /// The least time that a call waits for the vote, if `router.wait` is shorter.
 const MIN_WAIT: Duration = Duration::from_secs(5);
@@ -55,11 +54,11 @@ impl Router {
             prefix: prefix.into(),
             permits,
         });
-        let is_new = want(&self.leases, addition)?;
+        want(&self.leases, addition)?;
         let read = |it: &ViewNodes| it.additions.lock().permits_of_prefix(&it.view, prefix);
         let in_force = wait(&self.leases, read).await?;
-        if is_new && in_force > permits {
-            events::higher_limit(prefix, in_force, permits);
+        if in_force > permits {
+            (self.leases.membership).report_higher_limit(prefix, in_force, permits);
         }
         Ok(in_force)
     }
@@ -79,8 +78,8 @@ impl Router {
     }
 }
 
-/// Checks `addition`, and records that the router needs it. Returns false if that was known.
-fn want(leases: &Leases, addition: Addition) -> Result<bool, Error> {
+/// Checks `addition`, and records that the router needs it.
+fn want(leases: &Leases, addition: Addition) -> Result<(), Error> {
     leases.lifecycle().check()?;
     addition.check_number()?;
     let view = &leases.nodes().view;
@@ -95,7 +94,8 @@ fn want(leases: &Leases, addition: Addition) -> Result<bool, Error> {
             }));
         }
     }
-    Ok(leases.membership.want(addition))
+    leases.membership.want(addition);
+    Ok(())
 }
 
 /// Waits until `read` finds an addition in the router's view. The usual wait counts from the end of a

@@ -114,7 +114,7 @@ impl RouterBuilder {
 
     /// Sets the number of permits for each semaphore whose key starts with `prefix`. The longest
     /// matching prefix applies. An existing cluster keeps its stored limits, and this router uses
-    /// the lower of both. To add a limit there, use [`Router::ensure_permits`].
+    /// the lower of both, unless the cluster has one for a longer prefix. To add a limit there, use [`Router::ensure_permits`].
     pub fn permits(mut self, prefix: impl Into<String>, permits: u16) -> Self {
         self.config = self.config.permits(prefix, permits);
         self

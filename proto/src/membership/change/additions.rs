@@ -2,7 +2,7 @@
 //!
 //! Such a change moves no key, and takes one vote instead of a joint phase.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::lease::{Key, MAX_PERMITS};
@@ -10,7 +10,6 @@ use crate::membership::configuration::topology::{
     PermitLimit, Topology, TopologyError, longest_match,
 };
 use crate::membership::configuration::view::{View, topologies};
-use crate::membership::recovery::BOOTSTRAP_EPOCH_GAP;
 
 /// Returns true if `to` differs from `from` only by allowing more: shared leases, or permits.
 pub fn only_adds(from: &Topology, to: &Topology) -> bool {
@@ -96,8 +95,8 @@ enum Missing {
 /// What a router needs its cluster to have, and what one view lacks of that.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Additions {
-    /// The prefixes that the router relies on, each with the number that it last asked for.
-    prefixes: Arc<BTreeMap<String, u16>>,
+    /// The prefixes that the router relies on.
+    prefixes: Arc<BTreeSet<String>>,
     missing: BTreeMap<String, Missing>,
     wants_shared_leases: bool,
     /// The configured limits that the cluster did not have at the connect. An operator may raise the others.
@@ -105,20 +104,19 @@ pub struct Additions {
 }
 
 impl Additions {
-    /// Records `addition` as missing, until [`Self::settle`] finds it in a view. Returns false if it
-    /// was already known.
-    pub fn insert(&mut self, addition: Addition) -> bool {
-        let Addition::Permits(PermitLimit { prefix, permits }) = addition else {
-            return !std::mem::replace(&mut self.wants_shared_leases, true);
-        };
-        let is_new = self.prefixes.get(&prefix) != Some(&permits);
-        if is_new {
-            Arc::make_mut(&mut self.prefixes).insert(prefix.clone(), permits);
+    /// Records `addition` as missing, until [`Self::settle`] finds it in a view.
+    pub fn insert(&mut self, addition: Addition) {
+        match addition {
+            Addition::Permits(PermitLimit { prefix, permits }) => {
+                if !self.prefixes.contains(&prefix) {
+                    Arc::make_mut(&mut self.prefixes).insert(prefix.clone());
+                }
+                self.missing
+                    .entry(prefix)
+                    .or_insert(Missing::Asked(permits));
+            }
+            Addition::SharedLeases => self.wants_shared_leases = true,
         }
-        self.missing
-            .entry(prefix)
-            .or_insert(Missing::Asked(permits));
-        is_new
     }
 
     /// Ends the wait for the limits that `view` has.
@@ -138,12 +136,8 @@ impl Additions {
             .caps
             .iter()
             .filter_map(|it| longest_match(&view.topology().permits, it.prefix.as_bytes()));
-        let prefixes = Arc::make_mut(&mut self.prefixes);
-        for limit in configured.permits.iter().chain(inherited) {
-            prefixes
-                .entry(limit.prefix.clone())
-                .or_insert(limit.permits);
-        }
+        let needed = configured.permits.iter().chain(inherited);
+        Arc::make_mut(&mut self.prefixes).extend(needed.map(|it| it.prefix.clone()));
         self.wants_shared_leases |= configured.shared_leases && view.has_shared_leases();
         self.settle(view);
     }
@@ -154,19 +148,24 @@ impl Additions {
     #[must_use]
     pub fn followed_by(&self, previous: &View, view: &View) -> Self {
         let mut next = self.clone();
-        let is_bootstrap = view.cluster() != previous.cluster()
-            || view.id().epoch >= previous.id().epoch.saturating_add(BOOTSTRAP_EPOCH_GAP);
-        if is_bootstrap {
+        let is_recreated = view.cluster() != previous.cluster();
+        // A force keeps the cluster's name. An operator takes a semaphore away only through a joint view.
+        let is_lost = |prefix: &str| {
+            is_recreated
+                || entry(view, prefix).is_none() && view.topology().permits_of(prefix).is_none()
+        };
+        for PermitLimit { prefix, .. } in &previous.topology().permits {
             // Without a longer prefix that others have added, its semaphores would get the shorter one's limit.
-            let limits = previous.topology().permits.iter();
-            for PermitLimit { prefix, .. } in limits.filter(|it| self.covers(&it.prefix)) {
-                if let Some(permits) = entry(previous, prefix) {
-                    next.missing
-                        .entry(prefix.clone())
-                        .or_insert(Missing::Lost(permits));
-                }
+            if is_lost(prefix)
+                && self.covers(prefix)
+                && let Some(permits) = entry(previous, prefix)
+            {
+                next.missing
+                    .entry(prefix.clone())
+                    .or_insert(Missing::Lost(permits));
             }
-        } else if previous.has_shared_leases() {
+        }
+        if !is_recreated && previous.has_shared_leases() {
             next.wants_shared_leases &= view.has_shared_leases();
         }
         next.settle(view);
@@ -176,7 +175,7 @@ impl Additions {
     /// Returns true if `text` begins with a prefix that the router needs.
     fn covers(&self, text: &str) -> bool {
         let mut starts = (1..=text.len()).filter_map(|end| text.get(..end));
-        starts.any(|it| self.prefixes.contains_key(it))
+        starts.any(|it| self.prefixes.contains(it))
     }
 
     /// Returns how many permits of the semaphore `key` the router may use under `view`.
@@ -323,12 +322,16 @@ mod tests {
             (&[("a/", 9)], [("a/", 3), ("a/b/", 2)]),
             (&[("a/", 1)], [("a/", 1), ("a/b/", 2)]),
         ] {
-            // A force keeps the cluster's name.
-            for recreated in [view(3, "two", found), view(20, "one", found)] {
-                let additions = additions.followed_by(&changed, &recreated);
-                let restored = additions.next_view(&recreated).unwrap();
-                assert_eq!(restored.topology().permits, topology(&expected).permits);
-            }
+            let recreated = view(3, "two", found);
+            let additions = additions.followed_by(&changed, &recreated);
+            let restored = additions.next_view(&recreated).unwrap();
+            assert_eq!(restored.topology().permits, topology(&expected).permits);
+        }
+        // A force keeps the cluster's name, and so do any number of votes.
+        for (found, is_restored) in [(&[][..], true), (&[("a/", 9)], false)] {
+            let later = view(99, "one", found);
+            let next = additions.followed_by(&changed, &later).next_view(&later);
+            assert_eq!(next.is_some(), is_restored);
         }
     }
 

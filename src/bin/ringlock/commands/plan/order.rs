@@ -39,7 +39,7 @@ pub(super) fn numbered(order: &ChangeOrder, apply: &str, is_file: bool) -> Strin
     }
     if !is_file && order.has_new_urls {
         text += "note: with URLs instead of a file, add and remove the nodes' URLs in every list at the same steps, and skip any anchor\n";
-    } else if !is_file && !(order.before.is_empty() && order.after.is_empty()) {
+    } else if !is_file && order.before.len() + order.after.len() > 0 {
         text += "note: with URLs instead of a file, change their parameters at the same steps\n";
     }
     if order.has_new_urls {
