@@ -14,4 +14,5 @@ mod deployment;
 mod membership;
 mod recovery;
 mod screen;
+mod scripts;
 mod support;

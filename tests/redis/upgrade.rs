@@ -4,6 +4,8 @@
 //! `RINGLOCK_RECORD=1` writes the recordings again. CONTRIBUTING.md states when that is
 //! permitted.
 
+mod files;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

@@ -345,7 +345,7 @@ fn an_eviction_policy_spares_the_fence_of_lasting_data() {
 /// A write as 12706fe sends it.
 fn released_write(data: &mut Connection, fence_key: &str, number: u64) -> redis::RedisResult<()> {
     let mut write = cmd("EVAL");
-    write.arg(include_str!("../../released/files/fenced-12706fe.lua"));
+    write.arg(include_str!("../upgrade/recordings/fenced-12706fe.lua"));
     write
         .arg(1)
         .arg(fence_key)

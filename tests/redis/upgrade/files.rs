@@ -1,24 +1,18 @@
 //! Configuration files with every setting of a released revision, and plans that its program
 //! saved.
 
-use std::fs;
-use std::path::PathBuf;
-
 use ringlock::node::redis::{RedisNode, RedisOptions};
 use ringlock::{Config, Plan};
 use serde_json::Value;
 
-const REVISIONS: [&str; 4] = ["fe4fda7", "2914f88", "eeff82e2", "4d02b92c"];
+use super::recorded;
 
-pub(crate) fn read(file: &str) -> String {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/released");
-    fs::read_to_string(folder.join(file)).unwrap()
-}
+const REVISIONS: [&str; 4] = ["fe4fda7", "2914f88", "eeff82e2", "4d02b92c"];
 
 #[tokio::test]
 async fn configurations() {
     for revision in REVISIONS {
-        let text = read(&format!("files/{revision}.toml"));
+        let text = recorded(&format!("config-{revision}.toml"));
         let config: Config = text.parse().unwrap_or_else(|error| panic!("{error}"));
         config.check().unwrap();
         assert_eq!(config.router.max_local_handoffs, 8, "{revision}");
@@ -33,17 +27,12 @@ async fn configurations() {
 #[test]
 fn plans() {
     for revision in REVISIONS {
-        let answers: Vec<Value> =
-            serde_json::from_str(&read(&format!("answers/{revision}.json"))).unwrap();
-        let plan = answers
-            .iter()
-            .find(|answer| answer["line"] == "plan reweight a 2");
-        let plan = &plan.unwrap()["answer"];
-        let read = Plan::from_json(&plan.to_string()).unwrap();
+        let text = recorded(&format!("plan-{revision}.json"));
+        let read = Plan::from_json(&text).unwrap();
         assert_eq!((read.from.nodes[0].weight, read.to.nodes[0].weight), (1, 2));
         assert_eq!(
             serde_json::from_str::<Value>(&read.to_json()).unwrap(),
-            *plan
+            serde_json::from_str::<Value>(&text).unwrap()
         );
     }
 }

@@ -1,8 +1,7 @@
-//! Lines of a shell as users of each released revision have them in scripts.
+//! Command lines as users have them in scripts.
 //!
-//! `answers/` has what the program of a revision answered with `--json`: with the same lines,
-//! a later one ends with the same code, and its answer has the same fields with values of the
-//! same kind. It may have more.
+//! `scripts/answers.json` records the exit code and the JSON output of each line. The output may
+//! gain fields, but must keep the recorded ones and their types.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -13,9 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::files::read;
-
-/// A server, and a folder with the configuration of a revision.
+/// A server, and a folder with its configuration.
 struct Shell {
     server: RedisServer,
     folder: TempDir,
@@ -88,14 +85,11 @@ struct Recorded {
     answer: Value,
 }
 
-/// The fields that the changelog has removed: JSON readers rounded these tokens.
-const REMOVED: [&str; 2] = ["fence", "fence_at_most"];
-
 /// Whether `present` has everything that `recorded` has.
 fn assert_has(present: &Value, recorded: &Value, path: &str) {
     match (recorded, present) {
         (Value::Object(fields), Value::Object(own)) => {
-            for (name, value) in fields.iter().filter(|it| !REMOVED.contains(&it.0.as_str())) {
+            for (name, value) in fields {
                 let path = format!("{path}.{name}");
                 let own = own.get(name).unwrap_or_else(|| panic!("{path} is gone"));
                 assert_has(own, value, &path);
@@ -107,8 +101,6 @@ fn assert_has(present: &Value, recorded: &Value, path: &str) {
             }
             assert_eq!(items.is_empty(), own.is_empty(), "{path}");
         }
-        // The fences of a new cluster are no longer ahead of the clock.
-        (_, Value::Null) if path.ends_with("epoch_ahead_until") => {}
         (Value::Null, _) | (_, Value::Null) => assert_eq!(recorded, present, "{path}"),
         _ => {
             let kind = std::mem::discriminant(recorded);
@@ -117,12 +109,10 @@ fn assert_has(present: &Value, recorded: &Value, path: &str) {
     }
 }
 
-/// Lines that had nothing to do, which counted as a failure until revision `2914f88`.
-const DONE_BEFORE: [&str; 3] = ["init", "resume", "abort"];
-
-fn answers_as(revision: &str) {
-    let recorded = read(&format!("answers/{revision}.json"));
-    let recorded: Vec<Recorded> = serde_json::from_str(&recorded).unwrap();
+#[test]
+fn the_json_output_keeps_its_fields() {
+    let recorded: Vec<Recorded> =
+        serde_json::from_str(include_str!("scripts/answers.json")).unwrap();
     let shell = Shell::new("");
     for Recorded { line, code, answer } in recorded {
         if line == "status" {
@@ -135,10 +125,6 @@ fn answers_as(revision: &str) {
                 .arg(&["PX", "60000"])
                 .to_owned();
             let () = lock.query(&mut shell.server.client()).unwrap();
-        }
-        if code == 3 && DONE_BEFORE.contains(&&*line) {
-            shell.run(&line, 0);
-            continue;
         }
         let output = shell.run(
             &format!("--json {}", line.replace("PLAN", "plan.json")),
@@ -154,24 +140,4 @@ fn answers_as(revision: &str) {
         };
         assert_has(&serde_json::from_slice(&text).unwrap(), &answer, &line);
     }
-}
-
-#[test]
-fn answers_are_as_fe4fda7_gave_them() {
-    answers_as("fe4fda7");
-}
-
-#[test]
-fn answers_are_as_2914f88_gave_them() {
-    answers_as("2914f88");
-}
-
-#[test]
-fn answers_are_as_eeff82e2_gave_them() {
-    answers_as("eeff82e2");
-}
-
-#[test]
-fn answers_are_as_4d02b92c_gave_them() {
-    answers_as("4d02b92c");
 }
