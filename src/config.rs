@@ -142,10 +142,6 @@ pub struct RouterConfig {
     /// maximum is 16, and 0 is treated as 1.
     #[serde(alias = "hand_overs")]
     pub max_local_handoffs: u32,
-    /// The former name of `max_local_handoffs` in code. The lower of the two values applies.
-    #[deprecated(since = "0.2.0", note = "set `max_local_handoffs`")]
-    #[serde(skip)]
-    pub hand_overs: u32,
     /// How long the process may keep a released lease, so that its next caller can reuse the lease
     /// without a round trip. `0s` disables retention. `retain + ttl` must not exceed `max_ttl`. See
     /// the guide's section on [retained leases](crate::guide::performance#retained-leases).
@@ -219,7 +215,6 @@ impl PartialEq for Stated {
     }
 }
 
-#[expect(deprecated, reason = "a value has every field")]
 impl Default for RouterConfig {
     fn default() -> Self {
         Self {
@@ -231,7 +226,6 @@ impl Default for RouterConfig {
             wait: DEFAULT_WAIT,
             max_hold: Duration::MAX,
             max_local_handoffs: MAX_LOCAL_HANDOFFS,
-            hand_overs: MAX_LOCAL_HANDOFFS,
             retain: Duration::ZERO,
             shared_leases: false,
             failover: false,
@@ -277,17 +271,6 @@ impl RouterConfig {
     /// Returns the number of replicas, unless it is only the default.
     pub(crate) fn stated_replicas(&self) -> Option<usize> {
         (self.stated.replicas || self.replicas != 1).then_some(self.replicas)
-    }
-
-    /// Returns the lower of `max_local_handoffs` and its deprecated alias. If either is out of
-    /// range, returns that value instead, so that validation rejects it.
-    #[expect(deprecated, reason = "code for 0.1 sets the former name")]
-    pub(crate) fn local_handoffs(&self) -> u32 {
-        let (own, former) = (self.max_local_handoffs, self.hand_overs);
-        match own.max(former) {
-            max if max > MAX_LOCAL_HANDOFFS => max,
-            _ => own.min(former),
-        }
     }
 
     /// Returns the prefix of ringlock's internal Redis keys.
@@ -441,10 +424,10 @@ impl Config {
         check_duration_range("router.view_lease", *view_lease)?;
         Ttl::new(*ttl, *max_ttl).map_err(ConfigError::Ttl)?;
         RetainRules::from_config(self)?;
-        if self.router.local_handoffs() > MAX_LOCAL_HANDOFFS {
+        if self.router.max_local_handoffs > MAX_LOCAL_HANDOFFS {
             return Err(ConfigError::Setting {
                 setting: "router.max_local_handoffs",
-                value: self.router.local_handoffs().to_string(),
+                value: self.router.max_local_handoffs.to_string(),
                 remedy: "must be at most 16: other processes wait for that many handoffs",
             });
         }

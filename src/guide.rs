@@ -19,13 +19,3 @@ macro_rules! pages {
 pages! {
     getting_started locking fencing guarantees deployment operations reference performance migration
 }
-
-// The page names of earlier releases.
-#[doc(hidden)]
-pub use self::{
-    deployment as kubernetes, deployment as one_server, deployment as servers,
-    getting_started as concepts, getting_started as five_minutes, guarantees as assumptions,
-    locking as elections, locking as kinds, operations as membership, performance as alternatives,
-    performance as benchmarks, performance as retention, reference as compatibility,
-    reference as configuration, reference as observability, reference as program,
-};

@@ -62,7 +62,6 @@ pub mod blocking;
 mod clock;
 mod cluster;
 mod config;
-mod deprecated;
 mod error;
 #[cfg(all(any(test, fuzzing), feature = "redis"))]
 #[doc(hidden)]

@@ -32,14 +32,6 @@ pub use key_watch::{Interest, Watch, WatchEvent, Watchers};
 pub use memory::MemoryNode;
 pub(crate) use memory::MemoryQueues;
 
-/// The former name of [`WatchEvent`].
-#[deprecated(since = "0.2.0", note = "use `WatchEvent`")]
-pub type Sight = WatchEvent;
-
-/// The former name of [`Watchers`].
-#[deprecated(since = "0.2.0", note = "use `Watchers`")]
-pub type Watchlist = Watchers;
-
 /// How often a sealed node is asked whether it has restarted, unless it reports that.
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -109,14 +101,7 @@ pub trait Node: fmt::Debug + Send + Sync {
 
     /// Sets the maximum TTL of any lock under the views used from now on. After its clock is
     /// stepped, a node must not be trusted for that long.
-    #[expect(deprecated, reason = "nodes written for 0.1 implement the former name")]
-    fn set_longest_ttl(&self, ttl: Duration) {
-        self.heed_longest_ttl(ttl);
-    }
-
-    /// The former name of [`set_longest_ttl`](Self::set_longest_ttl).
-    #[deprecated(since = "0.2.0", note = "implement and call `set_longest_ttl`")]
-    fn heed_longest_ttl(&self, _ttl: Duration) {}
+    fn set_longest_ttl(&self, _ttl: Duration) {}
 
     /// Sets what the cluster does after a data loss, under the view that is used from now on.
     #[doc(hidden)]

@@ -61,10 +61,6 @@ use crate::proto::lease::Fence;
 /// can make a stale write.
 pub const DEFAULT_FENCE_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The former name of [`DEFAULT_FENCE_TTL`].
-#[doc(hidden)]
-pub const KEPT: Duration = DEFAULT_FENCE_TTL;
-
 /// The shortest TTL of a fence key. Processes and virtual machines are paused for minutes.
 const MIN_FENCE_TTL: Duration = Duration::from_secs(3600);
 

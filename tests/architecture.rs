@@ -35,7 +35,7 @@ const LAYERS: [&[&str]; 14] = [
     &["lease"],
     &["acquire"],
     &["rebalancer"],
-    &["router", "deprecated", "fuzzing", "guide"],
+    &["router", "fuzzing", "guide"],
     &["blocking"],
     &["redis"],
 ];

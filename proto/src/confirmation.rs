@@ -122,11 +122,6 @@ impl Confirmations {
         self.seen_at(node) + MIN_UPDATE_INTERVAL >= since
     }
 
-    /// Returns true if every node has answered under the view since `since`.
-    pub fn has_all(&self, since: Instant) -> bool {
-        self.all_seen_at() >= since
-    }
-
     /// Returns the latest instant since which every node has answered under the view.
     pub fn all_seen_at(&self) -> Instant {
         let nodes = (0..self.seen_at.len()).map(|node| NodeIndex::new(node as u16));
@@ -234,9 +229,9 @@ mod tests {
         seen.record(node(2), T0 + ms(40), || Instant::MAX);
         assert_eq!(seen.confirmed_at(&view, T0), T0 + ms(10));
         assert_eq!(seen.confirmed_at(&view, T0 + ms(11)), T0 + ms(20));
-        assert!(!seen.has_all(T0));
+        assert!(seen.all_seen_at() < T0);
         seen.record(node(3), T0, || Instant::MAX);
-        assert!(seen.has_all(T0));
+        assert!(seen.all_seen_at() >= T0);
     }
 
     #[test]
@@ -265,7 +260,7 @@ mod tests {
         let (later, latest) = (T0 + view.view_lease(), T0 + 2 * view.view_lease());
         (0..5).for_each(|index| seen.record(node(index), later, || T0));
         assert_eq!(seen.for_operation(&view, later), T0);
-        assert!(seen.has_all(later));
+        assert!(seen.all_seen_at() >= later);
         assert_eq!(seen.probes(&view, &placement, later).len(), 2);
         (0..3).for_each(|index| seen.record(node(index), latest, || Instant::MAX));
         assert_eq!(seen.for_operation(&view, later), latest);

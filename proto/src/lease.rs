@@ -196,12 +196,6 @@ impl RecallId {
         Self(NonZeroU32::new(random as u32).unwrap_or(NonZeroU32::MIN))
     }
 
-    /// The former name of [`Self::from_random`].
-    #[doc(hidden)]
-    pub fn of_random(random: u64) -> Self {
-        Self::from_random(random)
-    }
-
     fn digits(self) -> [u8; RECALL_DIGITS] {
         let digits = hex::digits(u128::from(self.0.get()));
         std::array::from_fn(|at| digits[hex::DIGITS - RECALL_DIGITS + at])
@@ -284,12 +278,6 @@ impl Token {
         let text = std::str::from_utf8(text).ok()?;
         let token = Self::recallable(random, Some(text.into()), recall);
         (token.stored() == stored).then_some(token)
-    }
-
-    /// The former name of [`Self::from_stored`].
-    #[doc(hidden)]
-    pub fn of_stored(stored: &[u8]) -> Option<Self> {
-        Self::from_stored(stored)
     }
 
     /// Returns the random bits that identify the token.

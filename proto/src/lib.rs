@@ -46,12 +46,3 @@ pub mod operation;
 pub mod quorum;
 pub mod redact;
 pub mod time;
-
-/// The former path of [`node::message`].
-#[deprecated(
-    since = "0.2.0",
-    note = "use `ringlock::node::{Answer, Reply, Request}`"
-)]
-pub mod wire {
-    pub use crate::node::message::*;
-}

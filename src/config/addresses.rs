@@ -89,12 +89,6 @@ impl Config {
         check_tls_parameters(&config.nodes)?;
         Ok(config)
     }
-
-    /// The former name of [`Self::from_addresses`].
-    #[doc(hidden)]
-    pub fn of_addresses(list: &str, named_by: &str) -> Result<Self, ConfigError> {
-        Self::from_addresses(list, named_by)
-    }
 }
 
 /// Refuses a list in which only some URLs ask for TLS by a parameter. Unlike a setting, it does not

@@ -297,10 +297,6 @@ impl Node for RedisNode {
         self.pipeline.evictions.lossy()
     }
 
-    fn heed_longest_ttl(&self, ttl: Duration) {
-        self.set_longest_ttl(ttl);
-    }
-
     fn remembers<'a>(
         &'a self,
         incarnation: &'a str,

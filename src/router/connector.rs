@@ -230,7 +230,7 @@ fn defaults(config: &Config) -> Result<Defaults, ConfigError> {
         ttl: Ttl::new(router.ttl, router.max_ttl).map_err(ConfigError::Ttl)?,
         wait: router.wait,
         max_hold: router.max_hold,
-        max_local_handoffs: router.local_handoffs(),
+        max_local_handoffs: router.max_local_handoffs,
         retain: RetainRules::from_config(config)?,
         label,
     })

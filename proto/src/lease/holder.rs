@@ -55,12 +55,6 @@ impl Holder {
         }
     }
 
-    /// The former name of [`Self::from_stored`].
-    #[doc(hidden)]
-    pub fn of_stored(value: &[u8]) -> Self {
-        Self::from_stored(value)
-    }
-
     /// Creates a holder that represents all readers of a key. It has no label.
     pub fn readers() -> Self {
         Self {

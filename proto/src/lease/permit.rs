@@ -86,12 +86,6 @@ impl Key {
         (number < MAX_PERMITS && key.as_bytes() == name).then_some(key)
     }
 
-    /// The former name of [`Self::from_permit_name`].
-    #[doc(hidden)]
-    pub fn of_permit(name: &[u8]) -> Option<Self> {
-        Self::from_permit_name(name)
-    }
-
     /// Returns the bytes used for ring placement and prefix overrides. For a permit, these are the
     /// semaphore's key.
     #[inline]

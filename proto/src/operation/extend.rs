@@ -99,15 +99,6 @@ pub enum ExtendOutcome {
     },
 }
 
-impl ExtendOutcome {
-    /// Returns true if the lease is lost and a node reported another holder, as opposed to only
-    /// missing entries.
-    pub fn is_taken_over(&self) -> bool {
-        let is_seen = |(_, refusal): &(_, Refusal)| matches!(refusal, Refusal::Busy(Some(_)));
-        matches!(self, Self::Lost { refusals } if refusals.iter().any(is_seen))
-    }
-}
-
 /// The state machine of one extend.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Extend {
@@ -686,7 +677,6 @@ mod tests {
         let mut script = Script::on(params(group(3), &[0, 1, 2]));
         assert_eq!(script.gone(2), None);
         let outcome = script.gone(0).expect("an outcome");
-        assert!(!outcome.is_taken_over());
         assert!(matches!(&outcome, ExtendOutcome::Lost { refusals } if refusals.len() == 2));
         // Later answers create nothing either, and do not vouch.
         let late = script.hears_kept(1);
@@ -741,7 +731,6 @@ mod tests {
         assert_eq!(script.kept(1), None);
         assert_eq!(script.lost(2), None);
         let outcome = script.gone(3).expect("an outcome");
-        assert!(outcome.is_taken_over());
         assert!(
             matches!(&outcome, ExtendOutcome::Lost { refusals } if refusals.len() == 3),
             "{outcome:?}"

@@ -165,12 +165,6 @@ impl Refusal {
             Err(error) => Self::Failed(error),
         }
     }
-
-    /// The former name of [`Self::from_answer`].
-    #[doc(hidden)]
-    pub fn of(answer: Answer) -> Self {
-        Self::from_answer(answer)
-    }
 }
 
 /// Returns true if `answer` proves that the node served exactly `view` when it replied.

@@ -75,10 +75,6 @@ fn keys_in(database: u64, keyspace: &str) -> u64 {
     keys.unwrap_or(0)
 }
 
-/// The former name of [`Inspector`].
-#[deprecated(since = "0.2.0", note = "use `Inspector`")]
-pub type Look<'a> = Inspector<'a>;
-
 /// An open connection to a [`Server`].
 ///
 /// Any call may be canceled. A canceled call, a timeout or an I/O error closes the connection, and

@@ -397,12 +397,6 @@ impl View {
         (0..self.layout.topology.nodes.len()).map(|index| NodeIndex::new(index as u16))
     }
 
-    /// The former name of [`Self::acceptors`].
-    #[doc(hidden)]
-    pub fn deciders(&self) -> impl ExactSizeIterator<Item = NodeIndex> {
-        self.acceptors()
-    }
-
     /// Returns true if `set_state` holds for a majority of the nodes of each topology.
     pub fn has_majority(&self, is_in: impl Fn(NodeIndex) -> bool) -> bool {
         let has_most = |group: &mut dyn Iterator<Item = NodeIndex>, n: usize| {

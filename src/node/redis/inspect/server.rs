@@ -45,12 +45,6 @@ impl Credentials {
             password: address.password,
         })
     }
-
-    /// The former name of [`Self::from_url`].
-    #[doc(hidden)]
-    pub fn of_url(url: &str) -> Result<Self, String> {
-        Self::from_url(url)
-    }
 }
 
 impl fmt::Debug for Credentials {
