@@ -180,22 +180,6 @@ fn in_runtime(connect: impl Future<Output = ringlock::Result<Router>>) {
     tokio::runtime::Runtime::new().unwrap().block_on(job);
 }
 
-/// A router of version 0.2.1 stores no progress, and would wait again for a new nonce.
-#[test]
-fn a_job_neither_credits_nor_disturbs_the_wait_of_an_earlier_version() {
-    let mut testbed = Testbed::with_times(3, 3, 1, "");
-    testbed.servers[2].restart();
-    assert_eq!(run_job(&testbed), 3);
-    let before = field(&testbed, "nonce");
-    for server in &testbed.servers[..2] {
-        let forget = redis::Cmd::hdel("ringlock!m", "timers");
-        forget.exec(&mut server.client()).unwrap();
-    }
-    age_quarantine(&testbed, 60);
-    assert_eq!(run_job(&testbed), 3);
-    assert_eq!(field(&testbed, "nonce"), before);
-}
-
 #[test]
 fn no_single_clock_ends_a_quarantine_or_a_failover() {
     for has_failover in [false, true] {

@@ -193,7 +193,7 @@ async fn waits(broken: Broken) {
         Broken::Killed => cluster.nodes[1].wipe(),
         Broken::SeenByOther => {
             let node = direct(&cluster.nodes[1]);
-            quarantine_as(&*node, "of an earlier version").await;
+            quarantine_as(&*node, "without a predecessor").await;
         }
     }
     let guard = other.acquire(&key).wait(4 * MAX_TTL).await.unwrap();
@@ -208,7 +208,7 @@ async fn a_sealed_server_that_is_killed_waits() {
 }
 
 #[tokio::test]
-async fn a_sealed_node_that_an_earlier_version_quarantines_waits() {
+async fn a_sealed_node_that_is_quarantined_again_waits() {
     waits(Broken::SeenByOther).await;
 }
 

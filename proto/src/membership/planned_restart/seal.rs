@@ -7,9 +7,6 @@
 //!
 //! The proof works only once. After the view lists the new nonce, a copy that was sealed under
 //! `BEFORE` may lack later grants.
-//!
-//! Routers that predate seals compare these nonces as opaque strings, and apply the normal wait
-//! (M11).
 
 use crate::node::message::{Ballot, Nonce};
 

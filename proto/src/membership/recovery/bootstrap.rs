@@ -442,8 +442,7 @@ impl Bootstrap {
         required
     }
 
-    /// Returns a server that an earlier version quarantined for a cluster that it remembered.
-    /// Such a version stores no record.
+    /// Returns a server whose quarantine has no record, but shows that its cluster has existed.
     fn unknown_cluster(&self) -> Option<usize> {
         self.servers.iter().position(Server::has_unknown_cluster)
     }

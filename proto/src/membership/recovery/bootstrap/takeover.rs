@@ -2,9 +2,7 @@
 //!
 //! A follower takes over:
 //! - Immediately, if the leader's record requires less than it knows to be necessary. A process
-//!   with only URLs ignores the wait in this comparison. A leader of an earlier version (D16)
-//!   has no record. Once every member has been quarantined for `max_ttl`, it gets 0.5 to 1 s
-//!   plus six round trips from the last change of a member to send its view.
+//!   with only URLs ignores the wait in this comparison.
 //! - After 0.5 to 1 s, if a member has no quarantine or an outdated record (T5).
 //! - If the leader has not sent its view 0.5 to 1 s after the wait, the last takeover, and the
 //!   last change of a member. These delays double with each takeover that the process sees, and
@@ -35,9 +33,6 @@ const EXPECTED_ROUND_TRIP: Duration = Duration::from_millis(25);
 
 /// Limits the growth of the delay, and so the extra pause if a leader has really exited.
 const MAX_DELAY_FACTOR: u32 = 16;
-
-/// The most round trips that an earlier version needs from its last quarantine to its view.
-const EARLIER_VERSION_ROUND_TRIPS: u32 = 6;
 
 /// How late a leader may be before this process takes over.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -72,10 +67,6 @@ impl TakeoverDelay {
         self.limited(self.backoff.mul_f64(slowdown.max(1.0)))
     }
 
-    fn for_earlier_version(&self) -> Duration {
-        self.initial + self.limited(self.round_trip * EARLIER_VERSION_ROUND_TRIPS)
-    }
-
     fn limited(&self, delay: Duration) -> Duration {
         delay.min(self.initial * MAX_DELAY_FACTOR)
     }
@@ -104,32 +95,11 @@ impl Bootstrap {
             .servers
             .iter()
             .any(|it| it.is_own() && it.needs_history());
-        if first.is_own() || has_begun || must_restart {
+        if first.is_own() || has_begun || must_restart || !has_leader {
             None
-        } else if has_leader {
-            self.wait_for_leader()
         } else {
-            self.wait_for_earlier_version()
+            self.wait_for_leader()
         }
-    }
-
-    /// Returns the step that lets a leader of an earlier version send its view. Such a leader stores
-    /// no record and waits only for `max_ttl`. After that time it would respond to every takeover
-    /// with one of its own, so on distant servers neither process would finish.
-    fn wait_for_earlier_version(&self) -> Option<Step> {
-        if self.servers[0].record().is_some() || !self.servers.iter().all(Server::is_quarantined) {
-            return None;
-        }
-        let Some(own_due) = self.wait_deadline() else {
-            return Some(Step::Observe);
-        };
-        let ages = self.servers.iter().filter_map(Server::quarantine_age);
-        let ends = ages.map(|age| end_of_wait(age, self.goal.topology.max_ttl()));
-        let due = ends.max()?.min(own_due);
-        let overdue = self.last_change()? + self.takeover_delay.for_earlier_version();
-        (due..overdue)
-            .contains(&self.observed_at)
-            .then_some(Step::Wait(overdue))
     }
 
     /// Returns when this process last saw a server's status change.

@@ -82,30 +82,3 @@ fn a_new_process_continues_the_delay_for_a_distant_leader() {
         servers.now = servers.now + secs(2);
     }
 }
-
-#[test]
-fn an_earlier_version_is_interrupted_only_while_it_still_has_to_wait() {
-    for nonce in ["earlier", "earlier-new"] {
-        let mut servers = Servers::new(3);
-        let goal = Goal::restart(&servers.lose(first(3, 30)), secs(30));
-        let mut current = servers.begin(goal.clone());
-        servers.run(&mut current);
-        let take_over_after = |servers: &mut Servers, pause| {
-            servers.now = servers.now + pause;
-            let request = quarantine(&servers.status(0), nonce.into());
-            assert_eq!(servers.tables[0].apply(servers.now, &request), Reply::Done);
-        };
-        take_over_after(&mut servers, secs(20));
-        servers.run(&mut current);
-        assert!(current.is_leader(), "{nonce}");
-
-        take_over_after(&mut servers, secs(11));
-        servers.round_trip = Duration::from_millis(150);
-        let overdue = servers.now + TAKEOVER_DELAY + servers.round_trip * 6;
-        assert_eq!(servers.run(&mut current), Step::Wait(overdue));
-        assert_eq!(servers.interrupt(goal), Step::Wait(overdue));
-        servers.now = overdue + servers.round_trip;
-        servers.run(&mut current);
-        assert!(current.is_leader(), "{nonce}");
-    }
-}
