@@ -136,7 +136,8 @@ impl<'a> Waiter<'a> {
         if let Some(entry) = self.entry.take()
             && let QueueStatus::Behind(position) = entry.status()
             && !self.is_racing
-            && self.policy.evicts_after_grant()
+            // U5: a larger call keeps its place, because it can be passed there.
+            && !self.policy.is_behind_larger_call()
         {
             entry.evict(position.head);
         }

@@ -12,8 +12,7 @@ use std::time::Duration;
 /// 3 for the semaphore's limit.
 ///
 /// With a [claim](PermitDemand::claim), the 12 bits of the round-trip time are a 1, then 5 for the bit
-/// length of the claim in milliseconds, and 6 for the time in steps of 8 ms. Version 0.2.1 reads them as
-/// the longest time.
+/// length of the claim in milliseconds, and 6 for the time in steps of 8 ms.
 pub type WaiterId = u128;
 
 /// The longest round-trip time that a waiter can claim. It bounds the wait for a dead head.
@@ -49,7 +48,7 @@ pub struct PermitDemand {
     /// How many permits the semaphore has.
     pub limit: u16,
     /// How long smaller calls must let the permits drain for this one, at least (U10). `None` for a single
-    /// permit, and for version 0.2.1.
+    /// permit.
     pub claim: Option<Duration>,
 }
 

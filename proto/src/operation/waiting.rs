@@ -16,10 +16,6 @@ const HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest pause between two checks on the head.
 const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Behind a larger call of version 0.2.1, which cannot stop those that pass it, a waiter makes only one
-/// of this many periodic attempts.
-const RETRIES_PER_OLD_HEAD_ATTEMPT: u32 = 3;
-
 /// Returns how long granted permits are kept for a caller that is not polled, after it has missed this
 /// many grants (U8). The time grows, so that a caller on a busy runtime is served too.
 pub fn collection_time(misses: u32) -> Duration {
@@ -68,7 +64,6 @@ pub struct WaitPolicy {
     yields_until: Instant,
     retry_interval: Duration,
     retry_at: Instant,
-    retries: u32,
     /// Whether the attempt before the deadline is still to come.
     has_last_attempt: bool,
     /// The last known position, unless the waiter is the head.
@@ -112,7 +107,7 @@ impl WaitPolicy {
     /// Starts a wait between two attempts.
     pub fn start_waiting(&mut self, now: Instant, retry_interval: Duration) {
         (self.retry_interval, self.retry_at) = (retry_interval, now + retry_interval);
-        (self.overdue_at, self.retries) = (None, 0);
+        self.overdue_at = None;
         self.has_last_attempt = now < self.last_attempt_at();
     }
 
@@ -142,7 +137,7 @@ impl WaitPolicy {
             .zip(before)
             .is_some_and(|(new, old)| new.has_advanced_from(old));
         if position.map(|it| it.head) != before.map(|it| it.head) {
-            (self.overdue_at, self.drain, self.retries) = (None, None, 0);
+            (self.overdue_at, self.drain) = (None, None);
         }
     }
 
@@ -163,12 +158,6 @@ impl WaitPolicy {
         self.drain = Some(drain);
     }
 
-    /// Returns true if a grant out of turn removes the head (U5). A larger call keeps its place if it can
-    /// be passed there.
-    pub fn evicts_after_grant(&self) -> bool {
-        !self.is_behind_larger_call() || self.head().claim().is_none()
-    }
-
     /// Returns true if the waiter competes as if it were the head, because the head is a larger call
     /// that has to wait for a longer holder anyway (U9).
     pub fn may_pass(&self, now: Instant) -> bool {
@@ -176,8 +165,7 @@ impl WaitPolicy {
     }
 
     fn passes_from(&self) -> Instant {
-        let drain = self.drain.filter(|_| self.head().claim().is_some());
-        drain.map_or(Instant::MAX, |drain| {
+        self.drain.map_or(Instant::MAX, |drain| {
             let drained_at = drain.ends_at(self.head(), self.call.wait());
             drained_at.min(self.out_of_turn_at())
         })
@@ -220,13 +208,11 @@ impl WaitPolicy {
             return WaitStep::Refresh;
         }
         if now >= self.retry_at {
-            (self.retry_at, self.retries) = (now + self.retry_interval, self.retries + 1);
-            let is_due = !self.is_behind_larger_call()
-                || self.head().claim().is_none() && self.retries >= RETRIES_PER_OLD_HEAD_ATTEMPT;
-            return if is_due {
-                WaitStep::Attempt
-            } else {
+            self.retry_at = now + self.retry_interval;
+            return if self.is_behind_larger_call() {
                 WaitStep::Refresh
+            } else {
+                WaitStep::Attempt
             };
         }
         let until = self

@@ -91,7 +91,7 @@ async fn long_jobs_do_not_overtake_a_call_for_all_permits() {
     );
 }
 
-/// The head is a process of version 0.2.1 that never takes its two permits.
+/// The head is a process that never takes its two permits.
 #[tokio::test]
 async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
     let cluster = Cluster::start(Arm::Redis, 1);
@@ -112,7 +112,7 @@ async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
     let (first, second) = (connect().await, connect().await);
     let (queue, head) = (
         format!("ringlock!q:{KEY}#*"),
-        "00000000000000012000002003000001",
+        "00000000000000012800002003000001",
     );
     let queued = || server.client().zcard::<_, usize>(&queue).unwrap();
     let mut process = server.client();
