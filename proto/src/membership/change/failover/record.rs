@@ -1,6 +1,5 @@
 //! What all processes have recorded about one member. Each entry is a timer named `MEMBER:KIND:ID.`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -29,29 +28,27 @@ pub(super) enum Kind {
 pub(super) const FAILURES: [Kind; 3] = [Kind::Failover, Kind::Return, Kind::Incarnation];
 
 impl Kind {
-    /// Returns how the names of this kind begin for the member `name`. Only the first is written. Version
-    /// 0.2.3 writes the second, and would back off for hours from changes that are not its own.
-    fn prefixes(self, name: &str) -> impl Iterator<Item = String> + use<> {
-        let stored: &[&str] = match self {
-            Self::Failover => &["out", "alarm"],
-            Self::Return => &["in", "return"],
-            Self::Incarnation => &["life"],
-            Self::HoldDown => &["rest"],
-            Self::Rollback => &["rollback"],
-            Self::Reached => &["reached"],
+    /// Returns how the names of this kind begin for the member `name`.
+    fn prefix(self, name: &str) -> String {
+        let kind = match self {
+            Self::Failover => "out",
+            Self::Return => "in",
+            Self::Incarnation => "life",
+            Self::HoldDown => "rest",
+            Self::Rollback => "rollback",
+            Self::Reached => "reached",
         };
-        let member = xxh3_64(name.as_bytes());
-        stored.iter().map(move |it| format!("{member:x}:{it}:"))
+        format!("{:x}:{kind}:", xxh3_64(name.as_bytes()))
     }
 }
 
 /// Returns the change that drops the failures of these members from the record, once an operator has
 /// repaired them.
 pub fn forget_failures<'a>(names: impl IntoIterator<Item = &'a String>) -> TimerUpdate {
-    let prefixes = |name: &String| FAILURES.map(|it| it.prefixes(name));
+    let prefixes = |name: &String| FAILURES.map(|it| it.prefix(name));
     TimerUpdate {
         start: Vec::new(),
-        stop: names.into_iter().flat_map(prefixes).flatten().collect(),
+        stop: names.into_iter().flat_map(prefixes).collect(),
     }
 }
 
@@ -63,12 +60,11 @@ pub(super) struct Record<'a> {
 impl Record<'_> {
     /// The period keeps one name from being a prefix of another.
     fn name(&self, kind: Kind, id: u64) -> String {
-        let prefix = kind.prefixes(self.member).next().unwrap_or_default();
-        format!("{prefix}{id}.")
+        format!("{}{id}.", kind.prefix(self.member))
     }
 
     fn all(&self, kind: Kind) -> impl Iterator<Item = (&str, Duration)> {
-        (kind.prefixes(self.member)).flat_map(|it| self.timers.with_prefix(&it))
+        self.timers.with_prefix(&kind.prefix(self.member))
     }
 
     pub(super) fn age(&self, kind: Kind, id: u64) -> Option<Duration> {
@@ -90,7 +86,7 @@ impl Record<'_> {
 
     pub(super) fn stop_all(&self, update: &mut TimerUpdate, kind: Kind) {
         if self.all(kind).next().is_some() {
-            update.stop.extend(kind.prefixes(self.member));
+            update.stop.push(kind.prefix(self.member));
         }
     }
 
@@ -111,13 +107,9 @@ impl Record<'_> {
         };
         let mut changes = Vec::new();
         for kind in [Kind::Failover, Kind::Return] {
-            // Routers of two versions record one change under two names.
-            let by_epoch = self
-                .all(kind)
-                .map(|(name, age)| (name.rsplit(':').next(), age));
-            let mut past: BTreeMap<_, _> = by_epoch.filter(|it| it.1 < memory).collect();
-            past.retain(|id, _| *id != Some(&format!("{epoch}.")));
-            changes.extend(past.into_values().map(|age| (age, kind)));
+            let current = self.name(kind, epoch.into());
+            let past = (self.all(kind)).filter(|&(name, age)| age < memory && name != current);
+            changes.extend(past.map(|(_, age)| (age, kind)));
         }
         changes.sort_unstable();
         changes
@@ -137,17 +129,11 @@ mod tests {
     use crate::node::timer_table::Ages;
 
     #[test]
-    fn the_changes_of_both_versions_count_once() {
+    fn only_earlier_changes_count() {
         let names = ["a", "b", "c"];
         let nonces = names.map(|it| (it.into(), it.into())).into();
         let view = View::stable(1, Topology::sample(&names, 1), &nonces).unwrap();
-        let stored = [
-            ("alarm:1", 90),
-            ("out:1", 90),
-            ("return:3", 50),
-            ("out:5", 9),
-            ("alarm:7", 0),
-        ];
+        let stored = [("out:1", 90), ("in:3", 50), ("out:5", 9), ("out:7", 0)];
         let timer = |(name, age)| {
             (
                 format!("{:x}:{name}.", xxh3_64(b"a")),
