@@ -153,12 +153,12 @@ pub struct RouterConfig {
     /// Whether the keys of a dead node move to its ring successors automatically. This cluster-wide
     /// setting needs three or more nodes, and versions up to 0.2.1 cannot use such a cluster. See the
     /// guide's section on [automatic failover](crate::guide::operations#automatic-failover).
-    #[serde(skip_serializing_if = "is_default")]
     pub failover: bool,
     /// The operator's guarantee that no replica is promoted while its primary may still run. A primary
     /// then goes on granting locks when its replica falls silent. Set it in every process; see the
     /// guide's section on [promotion](crate::guide::deployment#replica-promotion).
-    #[serde(skip_serializing_if = "is_default")]
+    // Version 0.2.4 rejects a file with this setting.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub manual_promotion: bool,
     /// How long a node with pending lock requests may go without replying. Must be between 1 ms and
     /// half of `ttl`, and is also capped at half of each lease's own TTL. The default is 5% of the
@@ -190,7 +190,6 @@ pub struct RouterConfig {
     /// A cluster keeps the setting that it was created with. A router with the other one is refused,
     /// unless it has `continue` and [`Init::Never`]. See the guide's section on [skipping the
     /// quarantine](crate::guide::guarantees#skipping-the-quarantine).
-    #[serde(skip_serializing_if = "is_default")]
     pub on_data_loss: OnDataLoss,
     /// What to do if the cluster's topology differs from the one configured here.
     pub on_mismatch: OnMismatch,
@@ -551,11 +550,6 @@ pub(crate) fn first_duplicate<'a>(names: impl Iterator<Item = &'a str>) -> Optio
     names
         .into_iter()
         .find(|name| seen.insert(*name, ()).is_some())
-}
-
-/// Used to omit default values when serializing, because earlier versions reject unknown settings.
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 fn is_unlimited(limit: &Duration) -> bool {
