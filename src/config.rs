@@ -147,11 +147,10 @@ pub struct RouterConfig {
     /// the guide's section on [retained leases](crate::guide::performance#retained-leases).
     #[serde(with = "duration")]
     pub retain: Duration,
-    /// Whether shared (read) leases are enabled. This is a cluster-wide setting. Versions of
-    /// ringlock without [`Acquire::shared`](crate::Acquire::shared) cannot use such a cluster.
+    /// Whether shared (read) leases are enabled. This is a cluster-wide setting.
     pub shared_leases: bool,
     /// Whether the keys of a dead node move to its ring successors automatically. This cluster-wide
-    /// setting needs three or more nodes, and versions up to 0.2.1 cannot use such a cluster. See the
+    /// setting needs three or more nodes. See the
     /// guide's section on [automatic failover](crate::guide::operations#automatic-failover).
     pub failover: bool,
     /// The operator's guarantee that no replica is promoted while its primary may still run. A primary

@@ -115,7 +115,7 @@ mod tests {
             let shares = !expected.contains("key_prefix");
             assert_eq!(served.agrees_with(&configured), shares, "{expected}");
         }
-        // A topology stored by an earlier version has no prefix to compare.
+        // A stored topology may have no prefix to compare.
         let mut old = served;
         old.key_prefix = None;
         assert!(differences(&old, &cluster("shop:", "")).is_empty());

@@ -71,13 +71,12 @@ pub enum Change {
     MaxTtl(Duration),
     /// Changes how long a router may rely on a confirmed view.
     ViewLease(Duration),
-    /// Enables or disables shared leases. Enabling them stops routers of versions that lack them.
+    /// Enables or disables shared leases.
     SharedLeases(bool),
     /// Changes whether the cluster continues immediately after a data loss. Switching to continue
     /// stops the routers that have not opted in.
     OnDataLoss(OnDataLoss),
-    /// Turns automatic failover on or off. Turning it on stops routers of versions up to 0.2.1. A plan
-    /// that leaves fewer than three nodes turns it off.
+    /// Turns automatic failover on or off. A plan that leaves fewer than three nodes turns it off.
     Failover(bool),
 }
 

@@ -329,13 +329,9 @@ impl Plan {
             let state = if self.to.shared_leases { "on" } else { "off" };
             writeln!(f, "router.shared_leases is turned {state}")?;
         }
-        match (self.from.failover(), self.to.failover()) {
-            (false, true) => writeln!(
-                f,
-                "router.failover is turned on: processes of ringlock 0.2.1 or earlier stop working"
-            )?,
-            (true, false) => writeln!(f, "router.failover is turned off")?,
-            _ => {}
+        if self.from.failover() != self.to.failover() {
+            let state = if self.to.failover() { "on" } else { "off" };
+            writeln!(f, "router.failover is turned {state}")?;
         }
         match (self.from.on_data_loss(), self.to.on_data_loss()) {
             (OnDataLoss::Wait, OnDataLoss::Continue) => writeln!(

@@ -45,7 +45,7 @@ pub fn is_sealed(nonce: &str) -> bool {
 }
 
 /// Returns the ballot that a node must have promised last to take this sealed nonce (M12).
-/// Seals of earlier versions have none.
+/// A stored seal may have none.
 pub fn seal_ballot(nonce: &str) -> Option<Ballot> {
     latest(nonce).strip_suffix(SEALED)?.parse().ok()
 }

@@ -61,7 +61,7 @@ pub(crate) struct Options {
 
 impl Options {
     /// Returns the configuration without the abandoned nodes, if all others answer and no node has
-    /// stored a view: they are empty, or an earlier version's `force` was interrupted.
+    /// stored a view: they are empty, or an interrupted `force` has left them without one.
     async fn left_without_view(&self, config: &Config) -> Result<Option<Config>, Failure> {
         let cluster = Cluster::new(config)?;
         let snapshot = cluster.snapshot().await?;

@@ -1,8 +1,8 @@
 //! The *stamp* records which data set of a server a node's state belongs to.
 //!
 //! Its format is `run_id/master_replid`. The eviction count at the time of stamping is a separate
-//! field. Version 0.1 wrote either no such field, or `run_id/master_replid/evicted_keys`. Its
-//! routers compare the whole text, so their stamps are left unchanged while valid.
+//! field. A stored stamp may also lack that field, or read `run_id/master_replid/evicted_keys`. It is
+//! left unchanged while it is valid.
 //!
 //! A connection's incarnation is the stamp, followed by `#` and the eviction count at connect if
 //! the stamp does not imply that count.
@@ -132,7 +132,7 @@ mod tests {
             // Stamped with a field of its own.
             ("r/h", Some("r/h"), Some(0), "r/h"),
             ("r/h/7", Some("r/h"), Some(7), "r/h#7"),
-            // By 0.1, without a count and with one.
+            // The older forms, without a count and with one.
             ("r/h/7", Some("r/h"), None, "r/h#7"),
             ("r/h/7", Some("r/h/7"), None, "r/h/7"),
             ("r/h", Some("r/h/7"), None, "r/h/7#0"),

@@ -104,13 +104,12 @@ pub(crate) enum ChangeCommand {
         #[arg(value_name = "DURATION", value_parser = parse_duration)]
         span: Duration,
     },
-    /// Enable or disable shared (read) leases. Routers too old to support them stop working.
+    /// Enable or disable shared (read) leases.
     SharedLeases {
         #[arg(value_name = "on|off", hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
         are_on: bool,
     },
-    /// Choose whether the keys of a dead node move to other nodes automatically. With `on`, routers of
-    /// version 0.2.1 or earlier stop working.
+    /// Choose whether the keys of a dead node move to other nodes automatically.
     Failover {
         #[arg(value_name = "on|off", hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
         is_on: bool,
