@@ -72,7 +72,7 @@ say "dependencies"
 scripts/deny.sh
 
 say "features of applications, and Windows"
-scripts/compatibility.sh quick
+scripts/coexistence.sh quick
 scripts/platforms.sh windows
 
 say "scripts"

@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 . scripts/filters.sh
 
 stages=(
-  minimum-rust features fuzz-targets metrics-version compatibility platforms installs
+  minimum-rust features fuzz-targets metrics-version coexistence platforms installs
   repetitions least-privilege documents object-store default-times healthy-pairs rolling-restarts health
   benches data-loss instructions lone simulation recovery torture slewed-clocks deployments tla model
 )
@@ -45,7 +45,7 @@ stage_metrics-version() {
     { echo "metrics $newest is out: src/telemetry/handles.rs must report to it too" >&2; return 1; }
 }
 
-stage_compatibility() { scripts/compatibility.sh run; }
+stage_coexistence() { scripts/coexistence.sh run; }
 
 stage_platforms() { each scripts/platforms.sh -- cli macos wine; }
 

@@ -1,5 +1,5 @@
 //! An application that uses ringlock beside its own client of the crate `redis`.
-//! `scripts/compatibility.sh` and `scripts/platforms.sh` build it outside the workspace, with a
+//! `scripts/coexistence.sh` and `scripts/platforms.sh` build it outside the workspace, with a
 //! manifest for each combination of features.
 //!
 //! It takes one lock on `LOCK_URL`. Its own features select what it does on `DATA_URL`.

@@ -3,8 +3,8 @@
 # of features in docs/guide/reference.md. The conflicts listed there must still fail, so that
 # the guide stays true.
 #
-#   scripts/compatibility.sh quick    type-checks the crate `redis` and compares rustls's providers
-#   scripts/compatibility.sh run      builds the applications, and runs them over TLS on 127.0.0.1
+#   scripts/coexistence.sh quick    type-checks the crate `redis` and compares rustls's providers
+#   scripts/coexistence.sh run      builds the applications, and runs them over TLS on 127.0.0.1
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/packages.sh
@@ -66,7 +66,7 @@ quick() {
   expect ok default,tls-no-provider tokio-rustls-comp default only_provider aws_lc_rs
   expect ok default,tls-no-provider tokio-rustls-comp ring only_provider ring
   expect ok default tokio-rustls-comp default only_provider aws_lc_rs
-  # Applications rely on what released versions enable.
+  # The guide states what these features enable.
   expect ok default default - has_feature redis tokio-comp
   expect ok default,tls tokio-rustls-comp - only_provider ring
 }
@@ -79,7 +79,7 @@ run() {
     pkg-config --exists openssl || install_package libssl-dev openssl-devel openssl-dev openssl
   fi
   start_server
-  # Applications rely on what released versions enable: Tokio for `redis`, and ring for rustls.
+  # The guide states what these features enable: Tokio for `redis`, and ring for rustls.
   expect ok default,tls default - runs rediss redis tokio
   # The default features of rustls select aws-lc-rs.
   expect ok default tokio-rustls-comp default runs redis rediss tokio
@@ -107,6 +107,6 @@ run() {
 
 case "${1:-}" in
   quick | run) "$1" ;;
-  *) echo "usage: scripts/compatibility.sh quick|run" >&2; exit 2 ;;
+  *) echo "usage: scripts/coexistence.sh quick|run" >&2; exit 2 ;;
 esac
 [ $failures = 0 ] || { echo "$failures combinations failed" >&2; exit 1; }
