@@ -68,8 +68,7 @@ mod error;
 pub mod fuzzing;
 pub mod guide;
 mod lease;
-#[doc(hidden)]
-pub mod node;
+mod node;
 pub mod rebalancer;
 #[cfg(feature = "redis-1-blocking")]
 pub mod redis;
@@ -83,29 +82,35 @@ pub use acquire::many::{AcquireAll, AcquireMany, Gathering, GuardSet, Outcomes};
 pub use acquire::permits::{AcquirePermit, PermitGuard, Permits};
 pub use acquire::watch::Holders;
 pub use acquire::{Acquire, Acquiring};
-#[doc(hidden)]
-pub use config::parse_duration;
 pub use config::{Config, IntoConfig};
 pub use error::{Error, Loss, Result};
 pub use lease::{Guard, Released, Renewals, ShutdownReport, WithError};
-#[doc(inline)]
 pub use node::MemoryNode;
 pub use rebalancer::{Change, Plan, Rebalancer};
-#[doc(hidden)]
-pub use ringlock_proto as proto;
+use ringlock_proto as proto;
 #[doc(inline)]
 pub use ringlock_proto::lease::{Fence, Holder, IntoKey, Key};
 #[doc(inline)]
 pub use ringlock_proto::time::Instant;
 pub use router::{Route, Router, RouterBuilder};
-#[doc(hidden)]
-pub use runtime::thread::shared_runtimes;
 #[cfg(feature = "metrics")]
 pub use telemetry::histogram_buckets;
 pub use telemetry::{HotKey, Stats};
 // These are documented in their modules, to keep the front page short.
 #[doc(hidden)]
-pub use {errors::*, rebalancer::ViewId, settings::*};
+pub use {errors::*, settings::*};
+
+/// What the CLI, the tests and the benchmarks need beyond the API. Any release may change it.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::config::parse_duration;
+    pub use crate::runtime::thread::shared_runtimes;
+
+    /// The lock servers, and the trait that they implement.
+    pub mod node {
+        pub use crate::node::*;
+    }
+}
 
 /// The causes inside an [`Error`], and the errors of parsing and validation.
 ///

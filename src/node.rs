@@ -83,7 +83,6 @@ pub trait Node: fmt::Debug + Send + Sync {
     }
 
     /// Returns the queues that order waiting processes, if the node keeps any.
-    #[doc(hidden)]
     fn wait_queues(&self) -> Option<Arc<dyn wait_queue::WaitQueues>> {
         None
     }
@@ -104,41 +103,34 @@ pub trait Node: fmt::Debug + Send + Sync {
     fn set_longest_ttl(&self, _ttl: Duration) {}
 
     /// Sets what the cluster does after a data loss, under the view that is used from now on.
-    #[doc(hidden)]
     fn set_on_data_loss(&self, _setting: OnDataLoss) {}
 
     /// Sets the member that connections must lead to, and replaces one that may not.
-    #[doc(hidden)]
     fn set_expected_member(&self, _member: &ExpectedMember) {}
 
     /// Returns the latest time at which the server that has answered a request from `sent_at` was provably
     /// still the node's primary (Y1).
-    #[doc(hidden)]
     fn proven_at(&self, _sent_at: Instant) -> Instant {
         Instant::MAX
     }
 
     /// Returns why the server has no recent proof.
-    #[doc(hidden)]
     fn doubt(&self) -> Option<Doubt> {
         None
     }
 
     /// Ends the silence of a replica, if `resolution` allows that (Y8). Returns true if that has made the
     /// node Absent.
-    #[doc(hidden)]
     fn resolve_silence(&self, _resolution: Resolution) -> BoxFuture<'_, Result<bool, NodeError>> {
         Box::pin(std::future::ready(Ok(false)))
     }
 
     /// Returns true if the node's server evicts locks when its memory is full.
-    #[doc(hidden)]
     fn can_evict(&self) -> bool {
         false
     }
 
     /// Returns why the node's server can lose ringlock's state unnoticed, if it can.
-    #[doc(hidden)]
     fn lossy(&self) -> Option<Lossy> {
         None
     }
@@ -156,21 +148,18 @@ pub trait Node: fmt::Debug + Send + Sync {
     }
 
     /// Returns the server's uptime, if another process could treat the node as durable.
-    #[doc(hidden)]
     fn uptime_if_durable(&self) -> BoxFuture<'_, Option<Duration>> {
         Box::pin(std::future::ready(None))
     }
 
     /// Waits while the node opens its first connection or replaces a working one, until that attempt
     /// succeeds or fails. Does not wait for the attempts that follow a failure.
-    #[doc(hidden)]
     fn handshake_ended(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 
     /// Replaces a connection that was made before `time`, because the node's address may lead
     /// to another server by now. Returns true if there was such a connection.
-    #[doc(hidden)]
     fn reconnect_if_older(&self, _time: Instant) -> bool {
         false
     }
@@ -178,7 +167,6 @@ pub trait Node: fmt::Debug + Send + Sync {
     /// Completes when the node's server may have been replaced or restarted since `time`. While the
     /// node `is_sealed`, it may send requests to find out. A sealed node that cannot tell completes
     /// shortly after `time`, so that the caller polls it.
-    #[doc(hidden)]
     fn reconnected(&self, time: Instant, is_sealed: bool) -> BoxFuture<'_, ()> {
         if is_sealed {
             Box::pin(clock::sleep_until(time + RESTART_POLL_INTERVAL))
@@ -188,19 +176,16 @@ pub trait Node: fmt::Debug + Send + Sync {
     }
 
     /// Returns for how long the node has been in `state`, if it records that.
-    #[doc(hidden)]
     fn state_age(&self, _state: NodeState) -> BoxFuture<'_, Result<Option<Duration>, NodeError>> {
         Box::pin(std::future::ready(Ok(None)))
     }
 
     /// Returns false if the node's server refuses writes at the moment.
-    #[doc(hidden)]
     fn accepts_writes(&self) -> BoxFuture<'_, Result<bool, NodeError>> {
         Box::pin(std::future::ready(Ok(true)))
     }
 
     /// Returns why the user may not lock keys on this node, if the server says so.
-    #[doc(hidden)]
     fn lock_denial(&self) -> BoxFuture<'_, Option<NodeError>> {
         Box::pin(std::future::ready(None))
     }
@@ -221,7 +206,6 @@ pub trait Node: fmt::Debug + Send + Sync {
     }
 
     /// Returns true if this process has ever seen the node's clock stepped ahead.
-    #[doc(hidden)]
     fn was_clock_stepped(&self) -> bool {
         false
     }
@@ -243,7 +227,6 @@ pub trait Node: fmt::Debug + Send + Sync {
     }
 
     /// Returns a second node for the server that the address now leads to.
-    #[doc(hidden)]
     fn connect_again(&self) -> Option<Arc<dyn Node>> {
         None
     }

@@ -87,9 +87,8 @@ impl RouterBuilder {
         self
     }
 
-    /// Adds a custom node that is not part of the initial cluster. A membership change can add it
-    /// later.
-    #[doc(hidden)]
+    /// Adds an in-memory node, as in `Arc::new(MemoryNode::new("d"))`, that is not part of the initial
+    /// cluster. A [`Change::Add`](crate::Change::Add) with its `name` makes it a member.
     pub fn spare_node(mut self, name: impl Into<String>, node: Arc<dyn Node>) -> Self {
         self.given.push((name.into(), node));
         self

@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ringlock::node::{Node, ReplyTo};
-use ringlock::proto::membership::cluster_name::origin;
-use ringlock::proto::membership::quarantine_record::{QuarantineRecord, Requirements};
-use ringlock::proto::membership::transition::adopt;
-use ringlock::proto::membership::view::View;
-use ringlock::proto::node::lock_table::LockTable;
-use ringlock::proto::node::message::{Reply, Request};
-use ringlock::proto::time::Instant;
 use ringlock::rebalancer::RebalanceError;
+use ringlock::unstable::node::{Node, ReplyTo};
 use ringlock::{
     Config, ConfigError, Error, Init, NodeConfig, NodeError, NodeErrorKind, RouterBuilder,
 };
+use ringlock_proto::membership::cluster_name::origin;
+use ringlock_proto::membership::quarantine_record::{QuarantineRecord, Requirements};
+use ringlock_proto::membership::transition::adopt;
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::lock_table::LockTable;
+use ringlock_proto::node::message::{Reply, Request};
+use ringlock_proto::time::Instant;
 use ringlock_test_support::ms;
 
 const TABLE: &str = "tests/cluster/decisions.txt";

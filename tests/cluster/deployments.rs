@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use ringlock::proto::membership::placeholder::excluded_at;
-use ringlock::proto::time::with_drift_margin;
 use ringlock::rebalancer::{Change, RaiseLimit};
 use ringlock::{
     Config, Error, Guard, Init, IntoConfig, NodeConfig, PermitLimit, Router, RouterBuilder,
 };
+use ringlock_proto::membership::placeholder::excluded_at;
+use ringlock_proto::time::with_drift_margin;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::shim::{self, Shim};
 use ringlock_test_support::{

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use ringlock::proto::node::message::Nonce;
 use ringlock::{ConnectProgress, Init, Router, RouterBuilder};
+use ringlock_proto::node::message::Nonce;
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
     ARMS, Arm, Cluster, KEY, RedisCluster, RedisServer, TEST_TIMEOUT, TestNode, is_fence_of,

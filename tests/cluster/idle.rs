@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringlock::Router;
-use ringlock::proto::time::with_drift_margin;
+use ringlock_proto::time::with_drift_margin;
 use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, ms};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

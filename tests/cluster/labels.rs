@@ -1,9 +1,9 @@
 //! Confusable zones, hosts and names are rejected for a new cluster, and left unchanged in a
 //! running one.
 
-use ringlock::proto::membership::view::View;
-use ringlock::proto::node::message::{Reply, Request};
 use ringlock::{Change, ConfigError, Error, OnMismatch, RouterBuilder, TopologyError};
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::message::{Reply, Request};
 use ringlock_test_support::{ARMS, Cluster, KEY, ms, node};
 
 fn with_hosts(cluster: &Cluster, hosts: [&'static str; 3]) -> RouterBuilder {

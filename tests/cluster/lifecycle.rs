@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ringlock::proto::membership::numbering::Numbering;
-use ringlock::proto::membership::view::View;
-use ringlock::proto::node::message::{NodeState, NodeStatus, Nonce, Reply, Request};
+use ringlock::rebalancer::ViewId;
 use ringlock::{
-    Cause, Config, Error, Fence, Guard, Init, NodeConfig, OnMismatch, Router, RouterBuilder, ViewId,
+    Cause, Config, Error, Fence, Guard, Init, NodeConfig, OnMismatch, Router, RouterBuilder,
 };
+use ringlock_proto::membership::numbering::Numbering;
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::message::{NodeState, NodeStatus, Nonce, Reply, Request};
 use ringlock_test_support::{
     ARMS, Arm, Cluster, KEY, RedisServer, TestNode, is_fence_of, ms, name, node, pause_since,
 };

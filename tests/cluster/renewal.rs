@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use redis::Commands;
-use ringlock::proto::lease::Key;
 use ringlock::{Change, Fence, Router};
+use ringlock_proto::lease::Key;
 use ringlock_test_support::{Arm, Cluster, TestNode, eventually, is_fence_of, ms};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);

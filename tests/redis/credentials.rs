@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ringlock::node::redis::inspect::{Credentials, Server};
-use ringlock::node::redis::{RedisNode, RedisOptions};
+use ringlock::unstable::node::redis::inspect::{Credentials, Server};
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
 use ringlock::{
     Cause, Config, Error, Guard, Init, NodeConfig, NodeErrorKind, Password, Released, Router,
     RouterBuilder,

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use redis::Commands;
-use ringlock::node::redis::{RedisNode, RedisOptions};
-use ringlock::proto::lease::Mode;
-use ringlock::proto::node::message::{
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
+use ringlock_proto::lease::Mode;
+use ringlock_proto::node::message::{
     Answer, Ballot, IfMissing, NodeErrorKind, Reply, Request, ViewId,
 };
 use ringlock_test_support::edition::Edition;

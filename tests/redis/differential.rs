@@ -35,8 +35,8 @@ use std::collections::HashSet;
 use std::time::Instant;
 
 use rand::RngExt;
-use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
-use ringlock::proto::node::message::{Reply, Request, ViewId};
+use ringlock::unstable::node::redis::{Encoding, RedisNode, RedisOptions};
+use ringlock_proto::node::message::{Reply, Request, ViewId};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{ask, submit_together};
 use ringlock_test_support::{RedisServer, amount, seed};
@@ -403,13 +403,13 @@ mod of_readers {
 #[tokio::test]
 async fn timers_run_as_specified() {
     const STEP: std::time::Duration = std::time::Duration::from_secs(10 * 3600);
-    let view = ringlock::ViewId {
+    let view = ringlock::rebalancer::ViewId {
         epoch: 1,
         digest: 1,
     };
     let timers = |view, start: &str, stop: &str| Request::Timers {
         view,
-        update: Box::new(ringlock::proto::node::timer_table::TimerUpdate {
+        update: Box::new(ringlock_proto::node::timer_table::TimerUpdate {
             start: start.split_whitespace().map(Into::into).collect(),
             stop: stop.split_whitespace().map(Into::into).collect(),
         }),
@@ -434,7 +434,7 @@ async fn timers_run_as_specified() {
         (adopt, None),
         (timers(view, "a:1 a:2 b", ""), Some("a:1=0 a:2=0 b=0")),
         (
-            timers(ringlock::ViewId { epoch: 2, ..view }, "c", "a"),
+            timers(ringlock::rebalancer::ViewId { epoch: 2, ..view }, "c", "a"),
             None,
         ),
         (timers(view, "a:2 d", "a:"), Some("a:2=0 b=20 d=0")),
@@ -457,7 +457,7 @@ async fn timers_run_as_specified() {
     for edition in Edition::configured() {
         let server = RedisServer::start_edition(edition, &FORGETFUL);
         let node = RedisNode::new(&server.url(), RedisOptions::default()).expect("a node");
-        let mut table = ringlock::proto::node::lock_table::LockTable::new("run");
+        let mut table = ringlock_proto::node::lock_table::LockTable::new("run");
         for ((request, expected), step) in steps.iter().zip(0..) {
             let specified = table.apply(ringlock::Instant::default() + STEP * step, request);
             let found = ask(&node, request.clone(), REQUEST_TIMEOUT).await;

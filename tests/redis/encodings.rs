@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
-use ringlock::proto::lease::Ttl;
-use ringlock::proto::node::message::{Answer, Reply, Request, ViewId};
+use ringlock::unstable::node::redis::{Encoding, RedisNode, RedisOptions};
+use ringlock_proto::lease::Ttl;
+use ringlock_proto::node::message::{Answer, Reply, Request, ViewId};
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{VIEW, acquire, ask, release, serving, submit_together};

@@ -2,8 +2,8 @@
 //! routers of all versions must interoperate.
 
 use redis::Commands;
-use ringlock::node::redis::{RedisNode, RedisOptions};
-use ringlock::proto::node::message::Reply;
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
+use ringlock_proto::node::message::Reply;
 use ringlock_test_support::node::{DEADLINE_MARGIN, acquire, adopt, ask, quarantine_as, release};
 use ringlock_test_support::{KEY, RedisServer};
 

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
-use ringlock::proto::node::message::{Answer, Ballot, NodeErrorKind, NodeState, Reply, Request};
+use ringlock::unstable::node::redis::{Encoding, RedisNode, RedisOptions};
 use ringlock::{Init, Router};
+use ringlock_proto::node::message::{Answer, Ballot, NodeErrorKind, NodeState, Reply, Request};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{DEADLINE_MARGIN, VIEW, acquire, ask, now, release, serving};
 use ringlock_test_support::proxy::{Mode, Proxy};

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use ringlock::node::Node;
-use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
-use ringlock::proto::lease::{Key, Token, Ttl};
-use ringlock::proto::node::message::{
+use ringlock::unstable::node::Node;
+use ringlock::unstable::node::redis::{Encoding, RedisNode, RedisOptions};
+use ringlock::{Init, NodeError, NodeErrorKind, Released, Router};
+use ringlock_proto::lease::{Key, Token, Ttl};
+use ringlock_proto::node::message::{
     Answer, Ballot, FenceCounterId, IfMissing, Reply, Request, Swap,
 };
-use ringlock::{Init, NodeError, NodeErrorKind, Released, Router};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{
     DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, release, serving, submit_together,
@@ -495,7 +495,7 @@ async fn every_script_is_loaded_again() {
         let (server, url) = start(edition);
         let options = || RedisOptions::default().encoding(Encoding::Script);
         drop(serving(&url, options()).await);
-        let next = ringlock::ViewId { epoch: 2, ..VIEW };
+        let next = ringlock::rebalancer::ViewId { epoch: 2, ..VIEW };
         let stamped: String = redis::cmd("HGET")
             .arg(&["ringlock!m", "inc"])
             .query(&mut server.client())

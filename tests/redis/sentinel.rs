@@ -6,14 +6,14 @@ mod proofs;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use ringlock::proto::membership::bootstrap::Goal;
-use ringlock::proto::membership::identity::stored_view;
-use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock::rebalancer::Change;
 use ringlock::{
     Cause, Config, Error, Guard, Init, MemoryNode, NodeConfig, NodeErrorKind, Released, Router,
     RouterBuilder,
 };
+use ringlock_proto::membership::bootstrap::Goal;
+use ringlock_proto::membership::identity::stored_view;
+use ringlock_proto::membership::quarantine_record::QuarantineRecord;
 use ringlock_test_support::sentinel::{SERVICE, Sentinel};
 use ringlock_test_support::{
     MARGIN, RedisServer, TEST_TIMEOUT, is_fence_of, ms, until_ok, wait_until,

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use redis::{InfoDict, Script, cmd};
-use ringlock::node::redis::{RedisNode, RedisOptions};
-use ringlock::proto::node::message::Reply;
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
+use ringlock_proto::node::message::Reply;
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{DEADLINE_MARGIN, acquire, ask, serving};
 use ringlock_test_support::{RedisServer, TEST_TIMEOUT};

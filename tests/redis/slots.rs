@@ -5,8 +5,8 @@ mod load;
 
 use std::time::{Duration, Instant};
 
-use ringlock::proto::membership::view::View;
 use ringlock::{Guard, Init, Permits, Released, Router, RouterBuilder};
+use ringlock_proto::membership::view::View;
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisCluster, TEST_TIMEOUT, eventually, is_fence_of, ms, until_ok};
 use tokio::runtime::Handle;

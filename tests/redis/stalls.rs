@@ -6,10 +6,10 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use ringlock::node::redis::inspect::Server;
-use ringlock::node::redis::{RedisNode, RedisOptions};
-use ringlock::proto::node::message::{Reply, Request};
+use ringlock::unstable::node::redis::inspect::Server;
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
 use ringlock::{Change, Error, Init, NodeConfig, Router, RouterBuilder};
+use ringlock_proto::node::message::{Reply, Request};
 use ringlock_test_support::fake::{Answers, FakeServer};
 use ringlock_test_support::node::{DEADLINE_MARGIN, acquire, ask, serving};
 use ringlock_test_support::{Arm, Cluster, RedisServer, TEST_TIMEOUT, is_waiting, ms};

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ringlock::node::Node;
-use ringlock::node::redis::{RedisNode, RedisOptions};
-use ringlock::proto::lease;
-use ringlock::proto::node::lock_table::LockTable;
-use ringlock::proto::node::message::{Reply, Request};
+use ringlock::unstable::node::Node;
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
 use ringlock::{Init, Router};
+use ringlock_proto::lease;
+use ringlock_proto::node::lock_table::LockTable;
+use ringlock_proto::node::message::{Reply, Request};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{
     Inbox, acquire, adopt, ask, now, quarantine, release, serving, submit_together,

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlock::node::Node;
-use ringlock::node::redis::{RedisNode, RedisOptions};
-use ringlock::proto::lease::{Key, Token};
-use ringlock::proto::node::message::{NodeState, Reply, Request};
+use ringlock::unstable::node::Node;
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
 use ringlock::{
     Cause, Error, Guard, Init, NodeConfig, NodeErrorKind, Released, Router, RouterBuilder,
 };
+use ringlock_proto::lease::{Key, Token};
+use ringlock_proto::node::message::{NodeState, Reply, Request};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, serving};
 use ringlock_test_support::{
@@ -458,7 +458,7 @@ fn key(name: &str) -> Key {
 }
 
 /// The node's status, once it is connected again.
-async fn status(node: &RedisNode) -> ringlock::proto::node::message::NodeStatus {
+async fn status(node: &RedisNode) -> ringlock_proto::node::message::NodeStatus {
     let begun = Instant::now();
     loop {
         match ask(node, Request::Status, LONG).await {

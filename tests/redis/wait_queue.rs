@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redis::{Cmd, Commands, Connection, PubSub};
-use ringlock::proto::node::wait_queue::{WaitQueue, WaiterId, WaiterProfile};
+use ringlock_proto::node::wait_queue::{WaitQueue, WaiterId, WaiterProfile};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{RedisServer, amount, seed};
 

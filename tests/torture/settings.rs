@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ringlock::Key;
-use ringlock::proto::lease::Permit;
+use ringlock_proto::lease::Permit;
 
 use crate::layout::Layout;
 

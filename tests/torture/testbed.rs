@@ -9,8 +9,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ringlock::proto::membership::view::View;
 use ringlock::{Error, Init, Router};
+use ringlock_proto::membership::view::View;
 
 use crate::anchors::Anchors;
 use crate::fault_schedule::MIN_READMISSION_DELAY;

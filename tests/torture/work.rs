@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use ringlock::node::redis::{RedisNode, RedisOptions};
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
 use ringlock::{Config, Init, Router};
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{RedisServer, name, until_ok};

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum as _};
-use ringlock::{Config, parse_duration};
+use ringlock::Config;
+use ringlock::unstable::parse_duration;
 
 use super::contenders::TTL_MS;
 use super::deployment::{Deployment, node_name};

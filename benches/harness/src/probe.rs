@@ -7,8 +7,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ringlock::node::redis::RedisOptions;
-use ringlock::node::redis::inspect::Server;
+use ringlock::unstable::node::redis::RedisOptions;
+use ringlock::unstable::node::redis::inspect::Server;
 
 use self::connection::Connection;
 use crate::Fault;

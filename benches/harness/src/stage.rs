@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ringlock::Config;
-use ringlock::node::redis::inspect;
+use ringlock::unstable::node::redis::inspect;
 
 use super::contenders::bare::{Bare, Owners};
 use super::contenders::fleet::ROUTERS;

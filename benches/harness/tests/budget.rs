@@ -19,11 +19,11 @@ use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use ringlock::Router;
-use ringlock::node::redis::{RedisNode, RedisOptions};
-use ringlock::node::{Node, ReplyTo, Sink};
-use ringlock::proto::lease::{Key, Token};
-use ringlock::proto::node::message::{Answer, Reply, Request};
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
+use ringlock::unstable::node::{Node, ReplyTo, Sink};
 use ringlock_bench::cost;
+use ringlock_proto::lease::{Key, Token};
+use ringlock_proto::node::message::{Answer, Reply, Request};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tokio::sync::Semaphore;
 

@@ -4,11 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use ringlock::proto::membership::topology::{Node, Topology};
-use ringlock::proto::membership::topology_diff::differences;
-use ringlock::proto::membership::view::View;
+use ringlock::rebalancer::ViewId;
 use ringlock::rebalancer::{Obstacle, Progress, RebalanceError, Rebalancer, Report};
-use ringlock::{Config, Error, Router, ViewId, parse_duration};
+use ringlock::unstable::parse_duration;
+use ringlock::{Config, Error, Router};
+use ringlock_proto::membership::topology::{Node, Topology};
+use ringlock_proto::membership::topology_diff::differences;
+use ringlock_proto::membership::view::View;
 use serde::Serialize;
 
 use crate::cluster::{self, key_prefix, shutdown_advice};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use console::style;
-use ringlock::proto::redact::redact;
+use ringlock_proto::redact::redact;
 use serde::{Serialize, Serializer};
 
 use crate::output::Failure;

@@ -18,15 +18,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ringlock::node::redis::inspect::{Facts, Inspector, Server};
-use ringlock::proto::membership::decision::{Document, Observation};
-use ringlock::proto::membership::proof::{Doubt, Times};
-use ringlock::proto::membership::seal::is_sealed;
-use ringlock::proto::membership::topology::Node as Member;
-use ringlock::proto::membership::view::View;
-use ringlock::proto::node::message::{Incarnation, NodeState, NodeStatus};
-use ringlock::proto::node::timer_table::Ages;
-use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, OnDataLoss, ViewId};
+use ringlock::rebalancer::ViewId;
+use ringlock::unstable::node::redis::inspect::{Facts, Inspector, Server};
+use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, OnDataLoss};
+use ringlock_proto::membership::decision::{Document, Observation};
+use ringlock_proto::membership::proof::{Doubt, Times};
+use ringlock_proto::membership::seal::is_sealed;
+use ringlock_proto::membership::topology::Node as Member;
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::message::{Incarnation, NodeState, NodeStatus};
+use ringlock_proto::node::timer_table::Ages;
 use serde::Serialize;
 
 pub(crate) use self::advice::Advice;

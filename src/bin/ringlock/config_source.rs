@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::identity::{identify, member_at};
-use ringlock::proto::membership::topology::Topology;
-use ringlock::proto::membership::view::View;
 use ringlock::{Config, NodeConfig, OnDataLoss};
+use ringlock_proto::escape::shell_quote;
+use ringlock_proto::membership::identity::{identify, member_at};
+use ringlock_proto::membership::topology::Topology;
+use ringlock_proto::membership::view::View;
 
 use crate::cluster::{Cluster, Inspection, Node, ServerReport, key_prefix, newest};
 use crate::output::{Exit, Failure};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlock::proto::time::with_drift_margin;
 use ringlock::{
     Cause, Config, ConnectProgress, Error, Init, NodeCause, OnDataLoss, Router, RouterBuilder,
 };
+use ringlock_proto::time::with_drift_margin;
 use tokio::sync::watch;
 
 use crate::cluster::IN_MEMORY;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use ringlock::Key;
-use ringlock::node::redis::inspect::{Cursor, Entry};
+use ringlock::unstable::node::redis::inspect::{Cursor, Entry};
 use serde::Serialize;
 
 use crate::cluster::ClusterSnapshot;

@@ -1,11 +1,11 @@
 //! The holder of each key, combined from the entries on the nodes.
 
 use futures_util::future::join_all;
-use ringlock::node::redis::inspect::{Entry, Found, MAX_READERS};
-use ringlock::proto::membership::view::View;
-use ringlock::proto::node::message::FenceCounterId;
-use ringlock::proto::quorum::{Placement, Voter, VoterSet};
+use ringlock::unstable::node::redis::inspect::{Entry, Found, MAX_READERS};
 use ringlock::{Key, NodeError};
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::message::FenceCounterId;
+use ringlock_proto::quorum::{Placement, Voter, VoterSet};
 use ringlock_ring::NodeIndex;
 use serde::Serialize;
 

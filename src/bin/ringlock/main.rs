@@ -30,7 +30,7 @@ use commands::{
 use config_source::{ConfigSource, SourceOptions};
 use console::Term;
 use output::{Exit, Failure, Format, FormatOptions, Output, exit_codes};
-use ringlock::proto::redact::redact;
+use ringlock_proto::redact::redact;
 use table::fold;
 
 /// Distributed locks over many Redis nodes.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ringlock::proto::membership::topology::Node;
+use ringlock_proto::membership::topology::Node;
 use serde_json::Value;
 
 /// Accompanies every address that is printed for use in a configuration file.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use console::{Term, style};
-use ringlock::proto::escape::for_display;
-use ringlock::proto::redact::redact;
 use ringlock::{Cause, ConfigError, Error};
+use ringlock_proto::escape::for_display;
+use ringlock_proto::redact::redact;
 use serde::Serialize;
 
 use crate::table::fold;

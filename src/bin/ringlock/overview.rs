@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ringlock::proto::membership::view::View;
-use ringlock::{Config, parse_duration};
+use ringlock::Config;
+use ringlock::unstable::parse_duration;
+use ringlock_proto::membership::view::View;
 use ringlock_ring::fraction;
 use serde::Serialize;
 

@@ -43,7 +43,6 @@ pub use self::pulse::{Cursor, Pulse};
 pub use self::readers::MAX_READERS;
 pub use self::scan::{MAX_SCAN_ROUNDS, Scan};
 pub use self::server::{Credentials, Server};
-#[doc(hidden)]
 pub use crate::node::redis::connection::server_info::EVICTION_CHOICES;
 
 /// The number of TIME samples. The one with the shortest round trip is used, because it gives the
@@ -89,7 +88,6 @@ pub struct Inspector<'a> {
 
 impl Inspector<'_> {
     /// Takes any short string under a custom key prefix for another client's lock, instead of for data.
-    #[doc(hidden)]
     pub fn include_foreign_locks(&mut self) {
         self.includes_foreign = true;
     }
@@ -213,7 +211,6 @@ impl Inspector<'_> {
     }
 
     /// Returns the timers of a node that has this `status`.
-    #[doc(hidden)]
     pub async fn timers(&mut self, status: &NodeStatus) -> Result<Ages, NodeError> {
         let member = self.server.state("m");
         self.with(async |exchange| exchange.timers(&member, &status.incarnation).await)
@@ -397,7 +394,6 @@ impl Inspector<'_> {
 
     /// Tests what a server that hides its identity may do differently from Redis: whether scripts can
     /// read its clock, and whether `SET NX` respects readers. Uses a scratch key.
-    #[doc(hidden)]
     pub async fn check_behavior(&mut self) -> Result<(), NodeError> {
         let key = self.server.state("try!id");
         let overwrites = self.with(async |exchange| {
@@ -414,7 +410,6 @@ impl Inspector<'_> {
     }
 
     /// Returns the first denial of the commands of read locks. Changes nothing.
-    #[doc(hidden)]
     pub async fn reader_denial(&mut self) -> Result<Option<NodeError>, NodeError> {
         let key = self.server.state("probe");
         self.with(async |exchange| exchange.reader_denial(&key).await)
@@ -526,7 +521,6 @@ impl Inspector<'_> {
     }
 
     /// Sends `count` commands that are encoded as RESP, and returns their encoded replies.
-    #[doc(hidden)]
     pub async fn send_encoded(
         &mut self,
         commands: &[u8],
@@ -537,7 +531,6 @@ impl Inspector<'_> {
 
     /// Returns a URL, with the password, by which a plain client reaches this connection's server.
     /// A node in a Redis Cluster has none.
-    #[doc(hidden)]
     #[expect(clippy::disallowed_methods, reason = "runs on its caller")]
     pub fn direct_url(&self) -> Option<String> {
         let exchange = self.exchange.as_ref()?;

@@ -40,7 +40,6 @@ pub struct RedisOptions {
     pub encoding: Option<Encoding>,
     /// Sends requests in submission order, and skips plausibility checks of the server's state. For
     /// tests against the specification.
-    #[doc(hidden)]
     pub literal: bool,
     /// Certificates for `rediss://`.
     pub tls: TlsConfig,

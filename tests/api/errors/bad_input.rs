@@ -9,13 +9,13 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use ringlock::node::Node;
-use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
-use ringlock::proto::node::message::{Ballot, IfMissing, NodeError, NodeState, Reply, Request};
+use ringlock::unstable::node::Node;
+use ringlock::unstable::node::redis::{Encoding, RedisNode, RedisOptions};
 use ringlock::{
     Cause, Config, ConfigError, Error, Format, Init, KeyError, MemoryNode, NodeConfig,
     NodeErrorKind, OnMismatch, Released, RingError, Router, RouterBuilder, TopologyError, TtlError,
 };
+use ringlock_proto::node::message::{Ballot, IfMissing, NodeError, NodeState, Reply, Request};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::fake::{Answers, FakeServer};
 use ringlock_test_support::node::{

@@ -4,8 +4,8 @@
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-use ringlock::node::{Node, Request};
 use ringlock::rebalancer::RebalanceError;
+use ringlock::unstable::node::{Node, Request};
 use ringlock::{
     Acquire, AcquireAll, AcquireMany, Change, Config, ConfigError, Error, MemoryNode, Router,
     RouterBuilder,

@@ -2,9 +2,9 @@
 
 use futures_util::{StreamExt, stream};
 use redis::{Commands, cmd};
-use ringlock::proto::lease::{Mode, RecallId, Token};
-use ringlock::proto::node::message::Request;
 use ringlock::{Change, Key, Router};
+use ringlock_proto::lease::{Mode, RecallId, Token};
+use ringlock_proto::node::message::Request;
 use ringlock_test_support::{
     Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, eventually, ms, node,
 };

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ringlock::node::{Node, ReplyTo};
-use ringlock::proto::node::message::Request;
+use ringlock::unstable::node::{Node, ReplyTo};
 use ringlock::{Error, Guard, Init, Instant, Key, Loss, MemoryNode, Released, Router, WithError};
+use ringlock_proto::node::message::Request;
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::{
     ARMS, Arm, BRIEF_TTL, Cluster, KEY, MARGIN, RedisServer, TEST_TIMEOUT, TestNode, eventually,

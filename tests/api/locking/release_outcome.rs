@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use ringlock::node::{Node, ReplyTo};
-use ringlock::proto::node::message::{IfMissing, NodeError, NodeErrorKind, Request};
+use ringlock::unstable::node::{Node, ReplyTo};
 use ringlock::{Change, Error, Instant, Key, MemoryNode, Released, Router};
+use ringlock_proto::node::message::{IfMissing, NodeError, NodeErrorKind, Request};
 use ringlock_test_support::{KEY, TEST_TIMEOUT, eventually, is_waiting, name};
 
 /// An in-memory node that answers an extend just before the release reaches it, as a connection's

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use ringlock::node::{Node, ReplyTo, Request};
+use ringlock::unstable::node::{Node, ReplyTo, Request};
 use ringlock::{Init, MemoryNode, Router};
 use ringlock_test_support::{Arm, Cluster, ms, name};
 use tokio::time::{Instant, sleep, sleep_until};

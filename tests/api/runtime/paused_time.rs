@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ringlock::node::{Node, ReplyTo};
-use ringlock::proto::node::message::Request;
+use ringlock::unstable::node::{Node, ReplyTo};
 use ringlock::{
     Change, Config, Error, Init, Key, Loss, MemoryNode, NodeConfig, Released, Router,
     RouterBuilder, WithError,
 };
+use ringlock_proto::node::message::Request;
 use ringlock_test_support::{Arm, Cluster, KEY, ms, name};
 use tokio::time::{Instant, advance, pause, resume, sleep, timeout};
 

@@ -2,8 +2,8 @@
 
 use std::io::BufRead;
 
-use ringlock::proto::membership::identity::stored_view;
-use ringlock::proto::membership::view::View;
+use ringlock_proto::membership::identity::stored_view;
+use ringlock_proto::membership::view::View;
 use ringlock_test_support::RedisServer;
 
 use crate::support::operator::succeed;

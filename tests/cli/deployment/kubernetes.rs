@@ -7,7 +7,8 @@ mod pod;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use ringlock::{Config, parse_duration};
+use ringlock::Config;
+use ringlock::unstable::parse_duration;
 use ringlock_test_support::wait_until;
 
 use crate::support::renewed_leases::RenewedLeases;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ringlock::proto::membership::quarantine_record::QuarantineRecord;
 use ringlock::{Config, Router};
+use ringlock_proto::membership::quarantine_record::QuarantineRecord;
 use ringlock_test_support::proxy::Proxy;
 use ringlock_test_support::{RedisServer, ms, wait_until};
 

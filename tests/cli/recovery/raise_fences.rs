@@ -3,8 +3,8 @@
 use std::time::{Instant, UNIX_EPOCH};
 
 use ringlock::Fence;
-use ringlock::proto::membership::raise::MAX_RAISED_FENCE;
-use ringlock::proto::membership::token_clock;
+use ringlock_proto::membership::raise::MAX_RAISED_FENCE;
+use ringlock_proto::membership::token_clock;
 use ringlock_test_support::shim::{self, Shim};
 use ringlock_test_support::{RedisServer, hours_above};
 

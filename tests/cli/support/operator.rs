@@ -1,7 +1,7 @@
 //! The steps of an operator that many tests share.
 
 use redis::Commands;
-use ringlock::proto::membership::view::View;
+use ringlock_proto::membership::view::View;
 use ringlock_test_support::RedisServer;
 
 use crate::support::testbed::{SHORT, Testbed};

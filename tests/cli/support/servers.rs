@@ -1,6 +1,6 @@
 //! Faults that tests inject into a server, and readings of its state.
 
-use ringlock::proto::membership::quarantine_record::QuarantineRecord;
+use ringlock_proto::membership::quarantine_record::QuarantineRecord;
 use ringlock_test_support::RedisServer;
 
 use crate::support::testbed::until;

@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ringlock::node::Node;
 use ringlock::rebalancer::{Phase, RebalanceError, Report};
+use ringlock::unstable::node::Node;
 use ringlock::{Change, Init, MemoryNode, NodeConfig, Plan, Router};
 
 use crate::rebalancing::crashing_router::{CrashPoint, Record, Spy};

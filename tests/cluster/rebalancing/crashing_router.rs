@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use ringlock::node::{Node, ReplyTo, Watch};
-use ringlock::proto::node::message::Request;
-use ringlock::{Instant, Key, MemoryNode, ViewId};
+use ringlock::rebalancer::ViewId;
+use ringlock::unstable::node::{Node, ReplyTo, Watch};
+use ringlock::{Instant, Key, MemoryNode};
+use ringlock_proto::node::message::Request;
 
 /// The views that nodes were asked to serve, by epoch.
 #[derive(Debug, Default)]

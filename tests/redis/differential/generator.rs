@@ -6,8 +6,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use ringlock::proto::lease::{Key, MAX_RANGE_SIZE, Mode, Permit, Token, Ttl, with_note};
-use ringlock::proto::node::message::{
+use ringlock_proto::lease::{Key, MAX_RANGE_SIZE, Mode, Permit, Token, Ttl, with_note};
+use ringlock_proto::node::message::{
     AcquireAny, Ballot, FenceCounterId, IfMissing, Incarnation, NodeStatus, Nonce, Request, Swap,
     ViewId,
 };

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
-use ringlock::proto::lease::{Holder, Key, Mode, Token};
-use ringlock::proto::node::lock_table::LockTable;
-use ringlock::proto::node::message::{
+use ringlock::unstable::node::redis::{Encoding, RedisNode, RedisOptions};
+use ringlock_proto::lease::{Holder, Key, Mode, Token};
+use ringlock_proto::node::lock_table::LockTable;
+use ringlock_proto::node::message::{
     Answer, FenceCounterId, Incarnation, NodeState, NodeStatus, Reply, Request, ViewId,
 };
 use ringlock_test_support::edition::Edition;

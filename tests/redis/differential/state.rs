@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock::proto::lease::{Key, Token};
-use ringlock::proto::node::lock_table::LockTable;
-use ringlock::proto::node::message::{Accepted, Ballot, Incarnation, NodeStatus, Reply, Request};
-use ringlock::proto::time::without_slew_margin;
+use ringlock_proto::lease::{Key, Token};
+use ringlock_proto::node::lock_table::LockTable;
+use ringlock_proto::node::message::{Accepted, Ballot, Incarnation, NodeStatus, Reply, Request};
+use ringlock_proto::time::without_slew_margin;
 use ringlock_test_support::node::now;
 
 use super::generator::{MANY_KEYS, numbered};

@@ -2,8 +2,8 @@
 //! locks.
 
 use redis::Commands;
-use ringlock::proto::node::lossy::COUNTER_BASE;
 use ringlock::{Cause, Error, Init, NodeErrorKind, Router, RouterBuilder};
+use ringlock_proto::node::lossy::COUNTER_BASE;
 use std::process::Command;
 
 use ringlock_test_support::{RedisServer, ms};

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ringlock::node::redis::inspect::{Credentials, Server};
-use ringlock::node::redis::{RedisNode, RedisOptions};
+use ringlock::unstable::node::redis::inspect::{Credentials, Server};
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
 use ringlock::{Change, Config, Error, Init, NodeConfig, Router};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};

@@ -7,9 +7,9 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ringlock::NodeErrorKind;
-use ringlock::node::Node;
-use ringlock::node::redis::{Encoding, RedisNode, RedisOptions};
-use ringlock::proto::node::message::{IfMissing, Reply, Request};
+use ringlock::unstable::node::Node;
+use ringlock::unstable::node::redis::{Encoding, RedisNode, RedisOptions};
+use ringlock_proto::node::message::{IfMissing, Reply, Request};
 
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::fake::FakeServer;
@@ -77,7 +77,7 @@ async fn a_grant_is_not_taken_for_the_one_before() {
 /// An ACCEPT whose reply is lost must not take another script's 1.
 #[tokio::test]
 async fn a_vote_is_not_taken_for_the_one_before() {
-    use ringlock::proto::node::message::Ballot;
+    use ringlock_proto::node::message::Ballot;
     let server = RedisServer::start();
     drop(serving(&server.url(), RedisOptions::default()).await);
     let fake_server = FakeServer::before(&server).await;

@@ -2,8 +2,8 @@
 
 use std::time::{Instant, UNIX_EPOCH};
 
-use ringlock::proto::membership::numbering::epoch_from_time;
 use ringlock::{Fence, Router};
+use ringlock_proto::membership::numbering::epoch_from_time;
 use ringlock_test_support::service::{
     AZURE_CACHE, ENTERPRISE, ENTERPRISE_SHARDED, Profile, UPSTASH,
 };

@@ -1,7 +1,7 @@
 //! Configuration files with every setting of a released revision, and plans that its program
 //! saved.
 
-use ringlock::node::redis::{RedisNode, RedisOptions};
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
 use ringlock::{Config, Plan};
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use ringlock::Fence;
-use ringlock::proto::membership::token_clock;
-use ringlock::proto::membership::view::View;
+use ringlock_proto::membership::token_clock;
+use ringlock_proto::membership::view::View;
 
 /// Returns true if `fence` was granted under `view`.
 pub fn is_fence_of(view: &View, fence: Fence) -> bool {

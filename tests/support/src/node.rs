@@ -4,10 +4,10 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ringlock::node::redis::{RedisNode, RedisOptions};
-use ringlock::node::{Node, ReplyTo, Sink};
-use ringlock::proto::lease::{Key, Token, Ttl};
-use ringlock::proto::node::message::{
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
+use ringlock::unstable::node::{Node, ReplyTo, Sink};
+use ringlock_proto::lease::{Key, Token, Ttl};
+use ringlock_proto::node::message::{
     Answer, FenceCounterId, IfMissing, NodeStatus, Reply, Request, ViewId,
 };
 
@@ -42,7 +42,10 @@ pub fn submit_together(node: &dyn Node, requests: Vec<Request>, limit: Duration)
         let _ = stopped.recv();
         resume
     };
-    let _stopped: Vec<_> = ringlock::shared_runtimes().into_iter().map(stop).collect();
+    let _stopped: Vec<_> = ringlock::unstable::shared_runtimes()
+        .into_iter()
+        .map(stop)
+        .collect();
     let inbox = Inbox::new(requests.len());
     for (index, request) in requests.into_iter().enumerate() {
         node.submit(request, now() + limit, inbox.slot(index));

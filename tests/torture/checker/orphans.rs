@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use ringlock::proto::time::with_slew_margin;
+use ringlock_proto::time::with_slew_margin;
 
 use crate::checker::entities::Call;
 use crate::checker::observations::{EntryOwner, Observation};

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use redis::{Cmd, FromRedisValue, cmd};
 use ringlock::Config;
-use ringlock::proto::membership::topology::{Node, Topology};
-use ringlock::proto::membership::view::View;
+use ringlock_proto::membership::topology::{Node, Topology};
+use ringlock_proto::membership::view::View;
 use ringlock_test_support::name;
 use ringlock_test_support::proxy::Target;
 use ringlock_test_support::server::url_of;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ringlock::proto::lease_record::state::CONFIRMATION_DELAY;
 use ringlock::{Cause, Error, Loss};
+use ringlock_proto::lease_record::state::CONFIRMATION_DELAY;
 use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 

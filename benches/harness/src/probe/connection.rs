@@ -4,7 +4,7 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use redis::{Cmd, Parser, Value};
-use ringlock::node::redis::inspect::Server;
+use ringlock::unstable::node::redis::inspect::Server;
 
 use crate::Fault;
 

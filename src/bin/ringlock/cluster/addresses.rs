@@ -1,8 +1,8 @@
 //! Members that the configuration does not reach at their address in the view.
 
-use ringlock::proto::membership::identity::is_listed;
-use ringlock::proto::membership::topology::Node as Member;
-use ringlock::proto::membership::view::View;
+use ringlock_proto::membership::identity::is_listed;
+use ringlock_proto::membership::topology::Node as Member;
+use ringlock_proto::membership::view::View;
 
 use super::ClusterSnapshot;
 use crate::output::printable;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use ringlock::proto::membership::identity::is_listed;
-use ringlock::proto::node::message::NodeState;
+use ringlock_proto::membership::identity::is_listed;
+use ringlock_proto::node::message::NodeState;
 use tokio::time::{Instant, sleep};
 
 use super::{Cluster, ClusterSnapshot};

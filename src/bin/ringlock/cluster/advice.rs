@@ -2,15 +2,15 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::decision::{Decision, Refusal};
-use ringlock::proto::membership::identity::{follows_failovers, identifies};
-use ringlock::proto::membership::missed_change::may_have_joined;
-use ringlock::proto::membership::quarantine_record::QuarantineRecord;
-use ringlock::proto::membership::raise::ahead_of_clock_until;
-use ringlock::proto::membership::topology::{Node, Topology};
-use ringlock::proto::membership::view::View;
 use ringlock::{Config, Error, Init, NodeErrorKind};
+use ringlock_proto::escape::shell_quote;
+use ringlock_proto::membership::decision::{Decision, Refusal};
+use ringlock_proto::membership::identity::{follows_failovers, identifies};
+use ringlock_proto::membership::missed_change::may_have_joined;
+use ringlock_proto::membership::quarantine_record::QuarantineRecord;
+use ringlock_proto::membership::raise::ahead_of_clock_until;
+use ringlock_proto::membership::topology::{Node, Topology};
+use ringlock_proto::membership::view::View;
 use serde::Serialize;
 
 use crate::cluster::{ClusterSnapshot, Inspection, SPLIT_ADVICE, State, conflict};

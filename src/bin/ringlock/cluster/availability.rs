@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use std::fmt::Write as _;
 
-use ringlock::proto::membership::topology::Topology;
-use ringlock::proto::membership::view::View;
+use ringlock_proto::membership::topology::Topology;
+use ringlock_proto::membership::view::View;
 use ringlock_ring::fraction;
 use serde::Serialize;
 

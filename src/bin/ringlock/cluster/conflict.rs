@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringlock::proto::membership::cluster_name::origin;
-use ringlock::proto::membership::foreign_views::ServerView;
-use ringlock::proto::membership::identity::identify;
+use ringlock_proto::membership::cluster_name::origin;
+use ringlock_proto::membership::foreign_views::ServerView;
+use ringlock_proto::membership::identity::identify;
 
-use ringlock::ViewId;
-use ringlock::proto::membership::view::View;
+use ringlock::rebalancer::ViewId;
+use ringlock_proto::membership::view::View;
 
 use super::{ClusterSnapshot, Inspection, ServerReport};
 use crate::output::{printable, span};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use ringlock::Config;
-use ringlock::proto::membership::decision::{
+use ringlock_proto::membership::decision::{
     Caller, Decision, Document, Group, Observation, Poll, conclude,
 };
-use ringlock::proto::membership::identity::{identify, is_listed};
-use ringlock::proto::membership::shortfall::Shortfall;
-use ringlock::proto::membership::view::View;
+use ringlock_proto::membership::identity::{identify, is_listed};
+use ringlock_proto::membership::shortfall::Shortfall;
+use ringlock_proto::membership::view::View;
 
 use crate::cluster::{ClusterSnapshot, ServerReport, key_prefix};
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use ringlock::NodeErrorKind::{Denied, Unsuitable};
-use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::failover::{Delay, MemberPoll, Move, Round};
-use ringlock::proto::membership::view::View;
-use ringlock::proto::node::timer_table::TimerReport;
-use ringlock::proto::time::Instant;
+use ringlock_proto::escape::shell_quote;
+use ringlock_proto::membership::failover::{Delay, MemberPoll, Move, Round};
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::timer_table::TimerReport;
+use ringlock_proto::time::Instant;
 
 use crate::cluster::{ClusterSnapshot, ServerReport};
 use crate::output::span;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ringlock::proto::membership::decision::{Decision, Refusal};
-use ringlock::proto::membership::view::View;
-use ringlock::proto::quorum::majority;
 use ringlock::{Config, NodeErrorKind};
+use ringlock_proto::membership::decision::{Decision, Refusal};
+use ringlock_proto::membership::view::View;
+use ringlock_proto::quorum::majority;
 
 use super::availability::Availability;
 use super::{ClusterSnapshot, State, ViewState, is_split};

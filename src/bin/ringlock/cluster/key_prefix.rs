@@ -1,8 +1,8 @@
 //! Selects a command's key prefix, by the rule that a router uses when it connects.
 
-use ringlock::proto::membership::decision::check_key_prefix;
-use ringlock::proto::membership::topology::Topology;
 use ringlock::{Config, ConfigError, RouterConfig};
+use ringlock_proto::membership::decision::check_key_prefix;
+use ringlock_proto::membership::topology::Topology;
 
 /// Returns `config` with the cluster's key prefix, if `config` adopts it and it is stored whole.
 pub(crate) fn adopted(config: &Config, served: &Topology) -> Config {

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
-use ringlock::proto::membership::view::View;
-use ringlock::{NodeError, ViewId};
+use ringlock::NodeError;
+use ringlock::rebalancer::ViewId;
+use ringlock_proto::membership::view::View;
 
 use super::{Cluster, ClusterSnapshot, Inspection, ServerReport, inspect, read_state};
 use crate::output::Failure;

@@ -3,20 +3,21 @@
 use std::time::Duration;
 
 use console::style;
-use ringlock::node::redis::inspect::EVICTION_CHOICES;
-use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::identity::{
+use ringlock::rebalancer::ViewId;
+use ringlock::unstable::node::redis::inspect::EVICTION_CHOICES;
+use ringlock::{Config, NodeError, NodeErrorKind};
+use ringlock_proto::escape::shell_quote;
+use ringlock_proto::membership::identity::{
     follows_failovers, identifies, identify, names_redis_cluster,
 };
-use ringlock::proto::membership::loss_waits::{exclusion_wait, expiry_wait};
-use ringlock::proto::membership::quarantine_record::{QuarantineRecord, is_joining};
-use ringlock::proto::membership::seal::has_all_entries;
-use ringlock::proto::membership::settling::time_to_settle;
-use ringlock::proto::membership::view::View;
-use ringlock::proto::node::evictions::has_evicted_since_stamp;
-use ringlock::proto::node::message::NodeState;
-use ringlock::proto::time::with_drift_margin;
-use ringlock::{Config, NodeError, NodeErrorKind, ViewId};
+use ringlock_proto::membership::loss_waits::{exclusion_wait, expiry_wait};
+use ringlock_proto::membership::quarantine_record::{QuarantineRecord, is_joining};
+use ringlock_proto::membership::seal::has_all_entries;
+use ringlock_proto::membership::settling::time_to_settle;
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::evictions::has_evicted_since_stamp;
+use ringlock_proto::node::message::NodeState;
+use ringlock_proto::time::with_drift_margin;
 use serde::Serialize;
 
 use crate::cluster::adoption::awaits_view;

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ringlock::node::redis::inspect::Server;
+use ringlock::unstable::node::redis::inspect::Server;
 use ringlock::{Config, ConfigError, NodeError, NodeErrorKind};
 
 use crate::checklist::{CheckStatus, Report, stable_name};

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use clap::Args;
-use ringlock::proto::membership::quarantine_record::is_for_new_cluster;
 use ringlock::rebalancer::{ForceOutlook, Obstacle, RebalanceError};
 use ringlock::{Change, Config, Error, Init};
+use ringlock_proto::membership::quarantine_record::is_for_new_cluster;
 
 use crate::change_run::{self, ChangeOptions};
 use crate::cluster::{Cluster, ServerReport};

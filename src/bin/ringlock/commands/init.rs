@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 
 use clap::Args;
-use ringlock::proto::membership::missed_change::may_be_outdated;
-use ringlock::proto::membership::recovery::{VoteOutlook, vote_outlook};
-use ringlock::proto::membership::view::View;
 use ringlock::{Config, ConnectProgress, Init, Router, RouterBuilder};
+use ringlock_proto::membership::missed_change::may_be_outdated;
+use ringlock_proto::membership::recovery::{VoteOutlook, vote_outlook};
+use ringlock_proto::membership::view::View;
 use serde::Serialize;
 
 use crate::cluster::addresses::has_intact_majority;

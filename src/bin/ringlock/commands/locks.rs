@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use console::Term;
-use ringlock::node::redis::inspect::{Inspector, MAX_READERS, Scan};
-use ringlock::proto::membership::view::View;
-use ringlock::{Config, Key, NodeError, parse_duration};
+use ringlock::unstable::node::redis::inspect::{Inspector, MAX_READERS, Scan};
+use ringlock::unstable::parse_duration;
+use ringlock::{Config, Key, NodeError};
+use ringlock_proto::membership::view::View;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, ClusterSnapshot, State};

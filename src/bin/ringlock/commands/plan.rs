@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Parser};
-use ringlock::proto::membership::change_order::{ChangeOrder, Deployment};
 use ringlock::{Config, OnMismatch, Plan};
+use ringlock_proto::membership::change_order::{ChangeOrder, Deployment};
 
 use self::changes::{ChainedChange, ChangeCommand};
 use crate::change_run::DURABLE_ADVICE;
@@ -24,7 +24,7 @@ use crate::commands::doctor::spread;
 use crate::config_source::{ConfigSource, SourceOptions};
 use crate::connection::connect;
 use crate::output::{Exit, Failure, FormatOptions, Output};
-use ringlock::proto::escape::shell_quote;
+use ringlock_proto::escape::shell_quote;
 
 /// Separates two changes of one plan.
 const AND: &str = "--and";

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use ringlock::proto::membership::decision::Decision;
-use ringlock::proto::membership::raise::is_raised_above;
 use ringlock::rebalancer::{Phase, Progress, RaiseLimit, RaiseRefusal, RebalanceError};
 use ringlock::{Config, Fence};
+use ringlock_proto::membership::decision::Decision;
+use ringlock_proto::membership::raise::is_raised_above;
 use serde::Serialize;
 
 use crate::change_run::ChangeOptions;

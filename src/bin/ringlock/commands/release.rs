@@ -5,11 +5,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
 use clap::Args;
-use ringlock::node::redis::inspect::{Entry, MAX_READERS};
-use ringlock::proto::lease::Permit;
-use ringlock::proto::node::message::Reply;
 use ringlock::rebalancer::View;
+use ringlock::unstable::node::redis::inspect::{Entry, MAX_READERS};
 use ringlock::{Config, Key, NodeError};
+use ringlock_proto::lease::Permit;
+use ringlock_proto::node::message::Reply;
 use serde::Serialize;
 
 use super::locks::{self, Lock};

@@ -4,10 +4,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ringlock::proto::escape::shell_quote;
-use ringlock::proto::membership::identity::names_sentinels;
 use ringlock::rebalancer::{Phase, Progress, RebalanceError, SealBlocker};
-use ringlock::{Config, Router, parse_duration};
+use ringlock::unstable::parse_duration;
+use ringlock::{Config, Router};
+use ringlock_proto::escape::shell_quote;
+use ringlock_proto::membership::identity::names_sentinels;
 use serde::Serialize;
 
 use super::locks::{self, Lock, scan_permits};

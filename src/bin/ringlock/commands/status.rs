@@ -5,9 +5,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use ringlock::proto::membership::topology::Topology;
-use ringlock::proto::membership::view::View;
-use ringlock::{Config, OnDataLoss, parse_duration};
+use ringlock::unstable::parse_duration;
+use ringlock::{Config, OnDataLoss};
+use ringlock_proto::membership::topology::Topology;
+use ringlock_proto::membership::view::View;
 use serde::Serialize;
 
 use crate::cluster::availability::Outage;

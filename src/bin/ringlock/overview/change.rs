@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlock::proto::membership::topology::Topology;
-use ringlock::proto::membership::transition::{Action, Goal, Transition, WaitReason};
-use ringlock::proto::membership::view::View;
-use ringlock::proto::time::Instant;
 use ringlock::rebalancer::Phase;
+use ringlock_proto::membership::topology::Topology;
+use ringlock_proto::membership::transition::{Action, Goal, Transition, WaitReason};
+use ringlock_proto::membership::view::View;
+use ringlock_proto::time::Instant;
 use serde::Serialize;
 
 use crate::cluster::ClusterSnapshot;

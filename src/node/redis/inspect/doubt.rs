@@ -11,7 +11,6 @@ use crate::proto::node::message::NodeError;
 
 impl Inspector<'_> {
     /// Returns why a router that connects now gets no proof of this serving node. Writes nothing.
-    #[doc(hidden)]
     pub async fn doubt(&mut self, facts: &Facts, times: Times) -> Result<Option<Doubt>, NodeError> {
         let (server, identity) = (self.server, &facts.identity);
         let needs_proof = server.options.needs_proof(&server.address, identity);

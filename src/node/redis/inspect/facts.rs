@@ -83,19 +83,16 @@ impl Facts {
     }
 
     /// Makes the checks apply the cluster's `setting` instead of the configured one.
-    #[doc(hidden)]
     pub fn set_on_data_loss(&mut self, setting: OnDataLoss) {
         self.on_data_loss = setting;
     }
 
     /// Returns why the server can lose ringlock's state unnoticed, if it can.
-    #[doc(hidden)]
     pub fn lossy(&self) -> Option<Lossy> {
         self.identity.lossy()
     }
 
     /// Checks that the server shows its identity, or need not. [`checks`](Self::checks) lacks this one.
-    #[doc(hidden)]
     pub fn check_identity(&self) -> Result<(), NodeError> {
         self.identity.check_identity(self.on_data_loss)
     }

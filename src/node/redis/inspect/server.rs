@@ -174,7 +174,6 @@ impl Server {
     }
 
     /// Checks that the user may run the commands of the wait queues. Changes nothing.
-    #[doc(hidden)]
     pub async fn check_wait_queues(&self) -> Result<(), NodeError> {
         let (key, channel) = (self.state("probe"), self.state("r:probe"));
         let commands: [&[&[u8]]; 8] = [
@@ -195,7 +194,6 @@ impl Server {
     }
 
     /// Returns the command that allows the user to join wait queues.
-    #[doc(hidden)]
     pub fn wait_queue_acl(&self) -> String {
         let user = self.address.username.as_deref().unwrap_or("default");
         format!(
@@ -206,7 +204,6 @@ impl Server {
     }
 
     /// Returns the names of the URL's parameters that ringlock ignores.
-    #[doc(hidden)]
     pub fn ignored_parameters(&self) -> &[String] {
         &self.ignored_parameters
     }

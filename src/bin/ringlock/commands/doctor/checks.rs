@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use ringlock::node::redis::inspect::{Inspector, Server};
-use ringlock::proto::membership::identity::{follows_failovers, names_redis_cluster};
-use ringlock::proto::node::lossy::Lossy;
+use ringlock::unstable::node::redis::inspect::{Inspector, Server};
 use ringlock::{Config, ConfigError, NodeError, NodeErrorKind};
+use ringlock_proto::membership::identity::{follows_failovers, names_redis_cluster};
+use ringlock_proto::node::lossy::Lossy;
 
 use crate::checklist::Report;
 

@@ -1,8 +1,8 @@
 //! The checks of evictions, and of what the cluster does after a data loss.
 
-use ringlock::node::redis::inspect::{EVICTION_CHOICES, Facts};
-use ringlock::proto::membership::identity::names_redis_cluster;
+use ringlock::unstable::node::redis::inspect::{EVICTION_CHOICES, Facts};
 use ringlock::{Config, Init, OnDataLoss};
+use ringlock_proto::membership::identity::names_redis_cluster;
 
 use crate::checklist::Report;
 use crate::cluster::{ClusterSnapshot, DATA_LOSS_WARNING};

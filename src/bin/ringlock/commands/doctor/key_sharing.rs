@@ -1,7 +1,7 @@
 //! Checks that an empty `key_prefix` excludes the other lock clients that it is meant for.
 
 use ringlock::Config;
-use ringlock::proto::membership::topology::Topology;
+use ringlock_proto::membership::topology::Topology;
 
 use crate::checklist::Report;
 use crate::cluster::{ClusterSnapshot, key_prefix};

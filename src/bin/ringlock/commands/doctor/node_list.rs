@@ -4,9 +4,9 @@
 //! partial list lose their data, a process that may create a cluster creates a second one on them.
 //! That cannot be prevented then, so it is reported while the cluster is healthy.
 
-use ringlock::proto::membership::loss_waits::waits_after_loss;
-use ringlock::proto::membership::view::View;
 use ringlock::{Config, Init, RouterConfig};
+use ringlock_proto::membership::loss_waits::waits_after_loss;
+use ringlock_proto::membership::view::View;
 
 use crate::checklist::Report;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ringlock::Config;
-use ringlock::proto::membership::topology::Topology;
+use ringlock_proto::membership::topology::Topology;
 
 use crate::checklist::Report;
 use crate::output::printable;

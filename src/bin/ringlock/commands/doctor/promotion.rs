@@ -1,7 +1,7 @@
 //! The check of what protects a cluster from a primary that keeps running after a promotion.
 
 use ringlock::Config;
-use ringlock::proto::membership::loss_waits::waits_after_loss;
+use ringlock_proto::membership::loss_waits::waits_after_loss;
 
 use super::data_loss;
 use crate::checklist::{PROMOTION as CHECK, Report};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ringlock::proto::membership::topology::Topology;
-use ringlock::proto::membership::view::View;
+use ringlock_proto::membership::topology::Topology;
+use ringlock_proto::membership::view::View;
 
 use crate::checklist::Report;
 use crate::cluster::FailoverOutlook;

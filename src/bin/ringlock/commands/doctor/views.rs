@@ -1,7 +1,7 @@
 //! Checks that all servers serve the same view, at the addresses listed in that view.
 
-use ringlock::proto::membership::view::View;
 use ringlock::{Config, Init};
+use ringlock_proto::membership::view::View;
 
 use crate::checklist::Report;
 use crate::cluster::{ClusterSnapshot, SPLIT_ADVICE, ServerReport, State, ViewState, is_split};

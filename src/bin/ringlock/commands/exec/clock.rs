@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringlock::proto::time::Instant;
+use ringlock_proto::time::Instant;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 /// A clock that keeps running during system suspend, like the lease clock.

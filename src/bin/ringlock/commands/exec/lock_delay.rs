@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ringlock::proto::time::{stop_margin, with_slew_margin};
 use ringlock::settings::RouterConfig;
+use ringlock_proto::time::{stop_margin, with_slew_margin};
 
 use super::Options;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::process::ExitCode;
 
-use ringlock::node::redis::inspect::{Facts, Server};
-use ringlock::proto::membership::identity::names_redis_cluster;
+use ringlock::unstable::node::redis::inspect::{Facts, Server};
 use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind};
+use ringlock_proto::membership::identity::names_redis_cluster;
 use serde::Serialize;
 
 use crate::commands::doctor::checks::partial_coverage;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args, Parser, Subcommand};
-use ringlock::proto::membership::view::View;
-use ringlock::{Change, Config, NodeConfig, OnDataLoss, parse_duration};
+use ringlock::unstable::parse_duration;
+use ringlock::{Change, Config, NodeConfig, OnDataLoss};
+use ringlock_proto::membership::view::View;
 
 use super::PlanOptions;
 use super::preflight::Hosts;

@@ -1,6 +1,6 @@
 //! The order of file edits and `apply`, as numbered steps.
 
-use ringlock::proto::membership::change_order::ChangeOrder;
+use ringlock_proto::membership::change_order::ChangeOrder;
 
 use crate::node_text::CREDENTIALS_NOTE;
 

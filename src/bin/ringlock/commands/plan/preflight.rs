@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringlock::node::redis::inspect::{EVICTION_CHOICES, Facts, Server};
-use ringlock::proto::membership::identity::names_redis_cluster;
-use ringlock::proto::membership::topology::{Topology, TopologyError};
-use ringlock::proto::membership::view::View;
+use ringlock::unstable::node::redis::inspect::{EVICTION_CHOICES, Facts, Server};
 use ringlock::{Config, Key, NodeConfig, NodeError, NodeErrorKind, OnDataLoss, Plan};
+use ringlock_proto::membership::identity::names_redis_cluster;
+use ringlock_proto::membership::topology::{Topology, TopologyError};
+use ringlock_proto::membership::view::View;
 
 use crate::checklist::Report;
 use crate::cluster::{Cluster, ClusterSnapshot, ServerReport, State};

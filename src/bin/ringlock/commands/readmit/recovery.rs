@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlock::proto::membership::decision::Decision;
-use ringlock::proto::membership::missed_change::latest_known;
-use ringlock::proto::membership::view::View;
 use ringlock::{Config, Init, RouterBuilder};
+use ringlock_proto::membership::decision::Decision;
+use ringlock_proto::membership::missed_change::latest_known;
+use ringlock_proto::membership::view::View;
 
 use crate::cluster::addresses::has_intact_majority;
 use crate::cluster::{Cluster, ClusterSnapshot, Inspection, ViewState};

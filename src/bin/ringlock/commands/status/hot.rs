@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ringlock::ViewId;
-use ringlock::node::redis::inspect::Pulse;
-use ringlock::proto::membership::view::View;
-use ringlock::proto::node::message::FenceCounterId;
+use ringlock::rebalancer::ViewId;
+use ringlock::unstable::node::redis::inspect::Pulse;
+use ringlock_proto::membership::view::View;
+use ringlock_proto::node::message::FenceCounterId;
 use ringlock_ring::fraction;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringlock::proto::time::Instant;
+use ringlock_proto::time::Instant;
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group,
     test_kill_process_group,
