@@ -3,7 +3,6 @@
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod corrections;
 pub(crate) mod paused;
-pub(crate) mod scheduler;
 #[cfg_attr(
     not(feature = "redis"),
     allow(dead_code, reason = "only connections to servers record stalls")

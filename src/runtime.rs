@@ -10,7 +10,6 @@ pub(crate) mod identity_hasher;
 pub(crate) mod lifecycle;
 pub(crate) mod log_queue;
 pub(crate) mod random;
-pub(crate) mod shared_work;
 pub(crate) mod shrink;
 mod signals;
 pub(crate) mod stripes;

@@ -8,7 +8,6 @@ use tokio::task::coop;
 use crate::acquire::{Acquire, Acquiring};
 use crate::error::Error;
 use crate::proto::lease::Key;
-use crate::runtime::shared_work::help;
 use crate::telemetry::stats::CallMetrics;
 
 /// The builder of one kind of lock.
@@ -85,10 +84,8 @@ async fn second_try<C: Call>(call: &C, error: Error) -> Result<C::Held, Error> {
         call.with_settings(settings).into_future(),
         oneshot::channel(),
     );
-    let shared = first.leases.executor.shared_work();
-    let work = async { drop(sender.send(again.await)) };
-    (first.leases.executor).spawn_for_callers(shared.clone(), work);
-    match help(shared.as_deref(), result).await {
+    (first.leases.executor).spawn(async { drop(sender.send(again.await)) });
+    match result.await {
         Ok(Ok(held)) if !C::is_lost(&held) => Ok(held),
         _ => Err(error),
     }

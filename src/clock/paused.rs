@@ -64,11 +64,6 @@ pub(crate) fn is_test_clock(is_embedded: bool) -> bool {
     })
 }
 
-/// Returns true if the process uses in-memory nodes, and the current runtime's clock was never paused.
-pub(super) fn has_memory_nodes_in_real_time() -> bool {
-    HAS_MEMORY_NODES.load(Ordering::Relaxed) && simulated_time().is_none()
-}
-
 /// Returns the time of tokio's clock, if that has ever been paused.
 fn simulated_time() -> Option<std::time::Instant> {
     let before = std::time::Instant::now();

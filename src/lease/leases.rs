@@ -76,7 +76,7 @@ impl Leases {
         let queues = LocalQueue::new(Arc::clone(&context.counters));
         let leases = Arc::new(Self {
             membership,
-            readiness: Arc::new(Readiness::new(config.connect_timeout, &executor)),
+            readiness: Arc::new(Readiness::new(config.connect_timeout)),
             executor,
             idle: IdleLeases::new(&queues),
             queues,

@@ -3,8 +3,6 @@
 //! A router exists before it has connected. Until then it has no nodes to send requests to, so every
 //! call first waits here.
 
-use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -15,9 +13,7 @@ use crate::clock;
 use crate::cluster::startup::progress::ConnectProgress;
 use crate::error::Error;
 use crate::proto::time::Instant;
-use crate::runtime::executor::Executor;
 use crate::runtime::lifecycle::Lifecycle;
-use crate::runtime::shared_work::{SharedWork, help};
 
 /// The state of a router's connect.
 #[derive(Debug)]
@@ -28,18 +24,15 @@ pub(crate) struct Readiness {
     /// When the bootstrap that the connect waits for is due.
     pub(crate) bootstrap_ends_at: Mutex<Instant>,
     connect_timeout: Duration,
-    /// The connect of a lazy router.
-    pub(crate) connect: Option<Arc<SharedWork>>,
 }
 
 impl Readiness {
-    pub(super) fn new(connect_timeout: Duration, executor: &Executor) -> Self {
+    pub(super) fn new(connect_timeout: Duration) -> Self {
         Self {
             is_connected: AtomicBool::new(false),
             obstacle: watch::Sender::new(None),
             bootstrap_ends_at: Mutex::default(),
             connect_timeout,
-            connect: executor.shared_work(),
         }
     }
 
@@ -96,8 +89,7 @@ impl Readiness {
             self.is_connected() || lifecycle.is_shut() || obstacle.as_ref().is_some_and(is_final)
         });
         let limit = deadline.unwrap_or_else(|| clock::now() + self.connect_timeout);
-        let over = pin!(clock::within(Some(limit), async { drop(over.await) }));
-        help(self.connect.as_deref(), over).await;
+        clock::within(Some(limit), async { drop(over.await) }).await;
         lifecycle.check()?;
         self.check()
     }

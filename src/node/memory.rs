@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 
 pub(crate) use self::queues::MemoryQueues;
 use super::{Interest, Node, RecallSink, ReplyTo, Watch, WatchEvent, Watchers};
-use crate::clock::{self, timer};
+use crate::clock;
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, Permit, RecallId};
 use crate::proto::node::lock_table::LockTable;
@@ -212,29 +212,13 @@ impl MemoryNode {
     }
 }
 
-/// Sends `answer` at `due`, from the caller's runtime unless that is blocked.
+/// Sends `answer` at `due`, from the caller's runtime.
 fn send_at(due: Instant, reply: ReplyTo, answer: Answer) {
     // Without a runtime, no caller waits.
-    let Ok(runtime) = Handle::try_current() else {
-        return;
-    };
-    let standby = timer::standby_for(&runtime);
-    let Some(standby) = standby.as_ref().and_then(|it| it.runtime()) else {
+    if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(async move {
             clock::sleep_until(due).await;
             reply.send(answer);
-        });
-        return;
-    };
-    let pending = Arc::new(Mutex::new(Some((reply, answer))));
-    for (runtime, due) in [(&runtime, due), (standby, due + timer::STANDBY_DELAY)] {
-        let pending = Arc::clone(&pending);
-        runtime.spawn(async move {
-            clock::sleep_until(due).await;
-            let unsent = pending.lock().take();
-            if let Some((reply, answer)) = unsent {
-                reply.send(answer);
-            }
         });
     }
 }

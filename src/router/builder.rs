@@ -327,7 +327,6 @@ impl RouterBuilder {
         };
         let registry = NodeRegistry::new(&config, given, executor.clone())?;
         let is_embedded = registry.seeds().iter().all(|seed| seed.node.is_embedded());
-        executor.is_embedded = is_embedded;
         if paused::is_test_clock(is_embedded) {
             executor.follow_test_clock();
         }

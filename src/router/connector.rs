@@ -163,7 +163,7 @@ impl Connector {
                 () = self.retry(|error| readiness.set_obstacle(error)) => {}
             }
         };
-        (leases.executor).spawn_for_callers(leases.readiness.connect.clone(), work);
+        leases.executor.spawn(work);
         Ok(())
     }
 

@@ -9,13 +9,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
-use tokio::runtime::{Handle, Id, RuntimeFlavor};
+use tokio::runtime::{Handle, Id};
 
 use crate::error::Error;
 use crate::runtime::application::ApplicationContext;
 use crate::runtime::fork::ProcessOrigin;
 use crate::runtime::helper;
-use crate::runtime::shared_work::SharedWork;
 use crate::runtime::thread::Thread;
 
 /// Spawns tasks on one runtime. An executor and its tasks keep their thread running.
@@ -24,8 +23,6 @@ pub(crate) struct Executor {
     host: Host,
     #[cfg(feature = "redis")]
     node_threads: Arc<super::thread::NodeThreads>,
-    /// Whether all of the router's nodes are in memory.
-    pub(crate) is_embedded: bool,
     pub(crate) application: ApplicationContext,
 }
 
@@ -64,7 +61,6 @@ impl Executor {
             host,
             #[cfg(feature = "redis")]
             node_threads: Arc::default(),
-            is_embedded: false,
             application,
         })
     }
@@ -122,41 +118,6 @@ impl Executor {
     /// polling reads the parent's replies, and dropping a socket shuts it down.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(Box::pin(work));
-    }
-
-    /// Returns a place for work that callers wait for, if they must be able to run it themselves.
-    pub(crate) fn shared_work(&self) -> Option<Arc<SharedWork>> {
-        let runtime = match &self.host {
-            Host::Borrowed(runtime, _) if self.is_embedded => runtime.id(),
-            _ => self.caller_runtime()?.id(),
-        };
-        Some(Arc::new(SharedWork::new(runtime)))
-    }
-
-    /// Spawns `work` that callers wait for. If it runs on a single-threaded runtime of the application, it
-    /// is also put into `shared`, which is from [`Self::shared_work`].
-    pub(crate) fn spawn_for_callers(
-        &self,
-        shared: Option<Arc<SharedWork>>,
-        work: impl Future<Output = ()> + Send + 'static,
-    ) {
-        let host = match (&self.host, self.caller_runtime()) {
-            (Host::Pool(thread), Some(runtime)) => Host::Borrowed(runtime, Arc::clone(thread)),
-            (host, _) => host.clone(),
-        };
-        let work = self.application.attach(work);
-        match (&host, shared) {
-            (Host::Borrowed(..), Some(shared)) => host.spawn(Box::pin(shared.start(work))),
-            _ => host.spawn(work),
-        }
-    }
-
-    /// Returns the caller's runtime if it is single-threaded and the nodes are in memory. A test then does
-    /// not race another thread for its own calls. Renewals stay on ringlock's threads.
-    pub(crate) fn caller_runtime(&self) -> Option<Handle> {
-        let applies = self.is_embedded && matches!(self.host, Host::Pool(_));
-        let runtime = applies.then(Handle::try_current)?.ok();
-        runtime.filter(|it| it.runtime_flavor() == RuntimeFlavor::CurrentThread)
     }
 
     /// Spawns `work`, and calls `on_end` after it has finished, panicked or been dropped with its

@@ -1,6 +1,5 @@
 //! A router's life in its runtime: start, load, cancellation and shutdown.
 
-mod blocked_test;
 mod blocked_workers;
 mod blocking;
 mod cancellation;

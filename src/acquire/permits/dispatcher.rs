@@ -48,7 +48,7 @@ const ANY_WEIGHT: u16 = u16::MAX;
 pub(super) fn spawn(open: OpenLane) {
     let leases = Arc::clone(&open.lane.unit.each.leases);
     let executor = leases.executor.clone();
-    executor.spawn_for_callers(open.lane.dispatcher.clone(), async move {
+    executor.spawn(async move {
         // In this order, so that a shutdown waits for the release of uncollected grants.
         let (_active, open) = (leases.active_calls.enter(), open);
         tokio::select! {

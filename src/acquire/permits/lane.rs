@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
 
 use crate::acquire::permits::call::AcquirePermitCall;
@@ -29,26 +28,16 @@ use crate::node::MemoryQueues;
 use crate::proto::lease::Key;
 use crate::proto::operation::waiting::{CallTimes, collection_time};
 use crate::proto::time::Instant;
-use crate::runtime::shared_work::{SharedWork, help};
 use crate::runtime::shrink::shrink_if_sparse;
 
 /// What one router knows about its semaphores.
 #[derive(Default)]
 pub(crate) struct Semaphores {
     /// Each lane here has a dispatcher.
-    lanes: Mutex<HashMap<LaneId, Arc<Lane>>>,
+    lanes: Mutex<HashMap<Key, Arc<Lane>>>,
     pub(super) history: Arc<History>,
     pub(super) pollers: Pollers,
     pub(super) local_queues: Arc<MemoryQueues>,
-}
-
-/// A semaphore, and the runtime of its callers if their dispatcher runs there. Each such runtime has its own
-/// lane, so that none depends on another one.
-type LaneId = (Key, Option<runtime::Id>);
-
-fn lane_id(call: &AcquirePermitCall) -> LaneId {
-    let runtime = call.each.leases.executor.caller_runtime();
-    (call.semaphore.clone(), runtime.map(|it| it.id()))
 }
 
 /// When a call started, and a serial number.
@@ -57,9 +46,6 @@ type CallerId = (Instant, u64);
 pub(super) struct Lane {
     /// A call for one permit of the lane's semaphore.
     pub(super) unit: AcquirePermitCall,
-    id: LaneId,
-    /// The dispatcher, if callers help to run it.
-    pub(super) dispatcher: Option<Arc<SharedWork>>,
     state: Mutex<State>,
     /// Notified when a caller comes or goes.
     pub(super) changed: Notify,
@@ -99,7 +85,7 @@ struct Waiting {
 impl Semaphores {
     pub(super) fn has_waiters(&self, call: &AcquirePermitCall) -> bool {
         let lanes = self.lanes.lock();
-        let lane = lanes.get(&lane_id(call));
+        let lane = lanes.get(&call.semaphore);
         lane.is_some_and(|it| !it.state.lock().waiting.is_empty())
     }
 
@@ -113,15 +99,13 @@ impl Semaphores {
         spawn: fn(OpenLane),
     ) -> Caller<'a> {
         let (mut lanes, mut is_new) = (self.lanes.lock(), false);
-        let lane = lanes.entry(lane_id(call)).or_insert_with_key(|id| {
+        let lane = lanes.entry(call.semaphore.clone()).or_insert_with(|| {
             is_new = true;
             Arc::new(Lane {
                 unit: AcquirePermitCall {
                     weight: 1,
                     ..call.clone()
                 },
-                id: id.clone(),
-                dispatcher: call.each.leases.executor.shared_work(),
                 state: Mutex::default(),
                 changed: Notify::new(),
             })
@@ -141,8 +125,9 @@ impl Semaphores {
     fn close_if(&self, lane: &Arc<Lane>, is_due: fn(&State) -> bool) -> bool {
         let mut lanes = self.lanes.lock();
         let is_due = is_due(&lane.state.lock());
-        if is_due && lanes.get(&lane.id).is_some_and(|it| Arc::ptr_eq(it, lane)) {
-            lanes.remove(&lane.id);
+        let semaphore = &lane.unit.semaphore;
+        if is_due && lanes.get(semaphore).is_some_and(|it| Arc::ptr_eq(it, lane)) {
+            lanes.remove(semaphore);
             shrink_if_sparse(&mut lanes);
         }
         is_due
@@ -365,14 +350,12 @@ impl Caller<'_> {
     pub(super) async fn wait(mut self, attempts: &mut u32) -> Result<Option<Vec<Guard>>, Error> {
         let limits = self.call.limits;
         let _waiting = self.call.each.leases.counters().waiting.enter();
-        let mut result = help(self.lane.dispatcher.as_deref(), &mut self.done).unless_running();
-        let mut done = clock::within(limits.deadline, &mut result).await;
+        let mut done = clock::within(limits.deadline, &mut self.done).await;
         // However short its wait is, a call gets the time for one reply.
         if done.is_none() && (self.lane.obstacle().is_none() || self.lane.state.lock().batches > 0)
         {
-            done = clock::within(limits.answer_by(), &mut result).await;
+            done = clock::within(limits.answer_by(), &mut self.done).await;
         }
-        drop(result);
         let mut state = self.lane.state.lock();
         if done.is_none() {
             self.await_batch(&mut state);
