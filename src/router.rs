@@ -32,7 +32,6 @@ use crate::proto::membership::view::View;
 use crate::proto::node::message::ViewId;
 use crate::proto::quorum::majority;
 use crate::rebalancer::Rebalancer;
-use crate::runtime::log_queue;
 use crate::telemetry::hot_keys::HotKey;
 use crate::telemetry::stats::Stats;
 
@@ -162,11 +161,8 @@ impl Router {
     #[doc(alias("health", "is_ready", "ping"))]
     pub async fn check_ready(&self) -> Result<(), Error> {
         let _resume = resume_on_drop();
-        let checked = async {
-            self.leases.connected(None).await?;
-            health::check(&self.leases).await
-        };
-        checked.await.inspect_err(|_| log_queue::add_all())
+        self.leases.connected(None).await?;
+        health::check(&self.leases).await
     }
 
     /// Creates a router with `nodes` in-memory nodes, for experiments and tests.

@@ -1,7 +1,6 @@
 //! Runs the calls of a blocking router on the thread of its background tasks.
 
 use std::fmt;
-use std::future::poll_fn;
 use std::sync::mpsc;
 
 use futures_util::future::BoxFuture;
@@ -13,7 +12,7 @@ use crate::lease::resume::{resume_on_drop, return_to_caller};
 use crate::router::connector::Connector;
 use crate::router::{Router, RouterBuilder};
 use crate::runtime::executor::Executor;
-use crate::runtime::{helper, log_queue};
+use crate::runtime::helper;
 
 /// An async router and the executor of its calls.
 pub(super) struct BackgroundRuntime {
@@ -81,19 +80,13 @@ fn run_boxed(executor: &Executor, mut work: BoxFuture<'static, ()>) -> Result<()
     }
     let (sender, receiver) = mpsc::sync_channel(1);
     executor.spawn(async move {
-        let mut last_event = 0;
-        poll_fn(|context| {
-            let (polled, event) = log_queue::track(|| work.as_mut().poll(context));
-            last_event = last_event.max(event);
-            polled
-        })
-        .await;
+        work.as_mut().await;
         // The future is dropped before the caller wakes, so that the caller finds the future's
         // references to a guard gone.
         drop(work);
-        let _ = sender.send(last_event);
+        let _ = sender.send(());
     });
-    let ended = receiver.recv().map(log_queue::add_own);
+    let ended = receiver.recv();
     return_to_caller();
     ended.map_err(|_| Error::Closed)
 }

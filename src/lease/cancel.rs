@@ -177,13 +177,10 @@ impl Countdown {
     fn new(guards: &[Guard], on_loss: OnLoss) -> Option<Box<Self>> {
         let (guard, loss) = guards.iter().find_map(|it| Some((it, it.loss()?)))?;
         let mut stop_by = Instant::default();
-        if loss != Loss::Forked {
-            guard.lease().signal().await_warning(loss);
-            if on_loss == OnLoss::Stop {
-                // Of all leases, because another one may expire in the meantime.
-                let times = guards.iter().map(|it| it.lease().read(LeaseState::stop_by));
-                stop_by = times.min()?;
-            }
+        if loss != Loss::Forked && on_loss == OnLoss::Stop {
+            // Of all leases, because another one may expire in the meantime.
+            let times = guards.iter().map(|it| it.lease().read(LeaseState::stop_by));
+            stop_by = times.min()?;
         }
         Some(Box::new(Self {
             lost: (guard.key().clone(), loss),

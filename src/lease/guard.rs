@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryFutureExt;
 use serde::Serialize;
 
 use crate::clock;
@@ -24,7 +23,6 @@ use crate::proto::operation::release::ReleaseOutcome;
 use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
 use crate::runtime::lifecycle::Lifecycle;
-use crate::runtime::log_queue;
 use crate::telemetry::events;
 
 /// A lease on a key, from the moment it is granted.
@@ -316,7 +314,7 @@ impl Guard {
     pub async fn extend_to(&self, ttl: Duration) -> Result<(), Error> {
         self.lifecycle().check_tasks()?;
         let extend = self.extend_with_restarts(ttl);
-        resumed(pin!(extend.inspect_err(|_| log_queue::add_all()))).await
+        resumed(pin!(extend)).await
     }
 
     async fn extend_with_restarts(&self, ttl: Duration) -> Result<(), Error> {
@@ -483,7 +481,6 @@ impl Guard {
         };
         // A lease that has ended locally is too late, even if the nodes still had its entries.
         if loss.is_some() {
-            log_queue::add_all();
             return (Released::TooLate, loss);
         }
         match outcome {
@@ -499,7 +496,6 @@ impl Guard {
                 (Released::TooLate, Some(loss))
             }
             Some(ReleaseOutcome::Unknown { refusals }) => {
-                log_queue::add_all();
                 let later = lease.later_view();
                 let causes = later.as_ref().unwrap_or(&lease.view_nodes).causes(refusals);
                 events::release_unanswered(&lease.key, self.fence, &Causes(&causes));
@@ -520,9 +516,7 @@ impl Drop for Guard {
         if self.attempts > 0 {
             // The runtime must be known before the release starts, and may have to wait right after.
             self.leases.executor.flush_at_exit(|| false);
-            if self.leave(clock::now()).0.is_some() {
-                log_queue::add_all();
-            }
+            self.leave(clock::now());
             self.leases.flush_at_exit();
             return_to_caller();
         }

@@ -17,8 +17,8 @@ use std::task::{Context, Poll};
 use tokio::runtime::Handle;
 
 use crate::runtime::fork::ProcessOrigin;
+use crate::runtime::helper;
 use crate::runtime::worker::{self, THREAD};
-use crate::runtime::{helper, log_queue};
 use crate::telemetry::handles;
 
 /// Prepares the current thread for the application's code, which may block it.
@@ -33,10 +33,7 @@ fn prepare_thread(may_wait: bool) {
     }
     let (has_overtaken, waking_task) =
         THREAD.with(|it| (it.has_overtaken.take(), it.waking_task.take()));
-    // An urgent result leaves its events to the thread's next call.
-    let event = if may_wait { log_queue::take_own() } else { 0 };
-    let has_telemetry = event > 0 || log_queue::awaits_others() || handles::has_pending();
-    if !(has_overtaken || waking_task.is_some() || has_telemetry) {
+    if !(has_overtaken || waking_task.is_some() || handles::has_pending()) {
         return;
     }
     let task = tokio::task::try_id();
@@ -50,7 +47,6 @@ fn prepare_thread(may_wait: bool) {
             (0..tasks).for_each(|_| drop(runtime.spawn(async { worker::mark() })));
         }
         None if may_wait => {
-            log_queue::wait_in_call(event);
             handles::report_pending();
         }
         None => {}
@@ -82,7 +78,6 @@ pub(crate) fn resumed<F: Future + Unpin>(mut work: F) -> impl Future<Output = F:
 /// report, such as a connect, or that may be the last before an exit. So all queued events count as its own.
 pub(crate) fn resume_on_drop() -> impl Drop {
     scopeguard::guard((), |()| {
-        log_queue::add_all();
         THREAD.with(|it| it.has_overtaken.set(true));
         return_to_caller();
     })

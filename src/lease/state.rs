@@ -3,8 +3,8 @@
 //! The lease's [`LeaseState`] makes the protocol decisions. This module reads and updates that state,
 //! `renewal.rs` extends the lease, `ending.rs` ends it, and `release.rs` removes its entries.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use parking_lot::Mutex;
@@ -55,8 +55,6 @@ pub(super) struct State {
 pub(crate) struct Signal {
     /// Wakes tasks that await the lease's end or an extend.
     pub(super) changed: Notify,
-    /// Set when the loss has been reported: the position of the warning in the log's queue.
-    pub(super) warning: OnceLock<u64>,
 }
 
 /// The data that a lease needs in only one phase of its life. An enum saves memory, because there

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::Semaphore;
+use tokio::runtime::Handle;
 use tracing::instrument::WithSubscriber;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
@@ -73,28 +72,4 @@ impl ApplicationContext {
 
 fn subscriber_of_thread() -> Option<Dispatch> {
     dispatcher::get_default(|it| (!it.is::<NoSubscriber>()).then(|| it.clone()))
-}
-
-/// The only thread of the application's runtime. Tests often give it a subscriber or a metrics recorder
-/// that no other thread can see.
-pub(crate) struct ApplicationThread(Handle);
-
-impl ApplicationThread {
-    /// Returns `None` outside of a router's tasks, and for a multi-threaded runtime.
-    pub(crate) fn of_current_task() -> Option<Self> {
-        let runtime = CURRENT.try_with(|it| it.runtime.clone()).ok()??;
-        (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then_some(Self(runtime))
-    }
-
-    /// Calls `report` when the runtime next runs. Drops it if too many are waiting for idle runtimes.
-    pub(crate) fn post(self, report: Box<dyn FnOnce() + Send>) {
-        static ROOM: Semaphore = Semaphore::const_new(4_096);
-
-        if let Ok(room) = ROOM.try_acquire() {
-            self.0.spawn(async move {
-                report();
-                drop(room);
-            });
-        }
-    }
 }

@@ -8,7 +8,6 @@ use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Level, Metadata, dispatcher};
 use tracing_core::callsite::{Callsite, DefaultCallsite};
 
-use crate::runtime::application::ApplicationThread;
 use crate::runtime::{helper, log_queue};
 use crate::telemetry::span;
 
@@ -102,12 +101,6 @@ impl Site {
             self.register();
             span.in_scope(emit);
         };
-        // A test may have given its thread a subscriber since the router was created.
-        let may_be_local = LevelFilter::current() != LevelFilter::OFF && has_no_subscriber();
-        if let Some(Some(thread)) = may_be_local.then(ApplicationThread::of_current_task) {
-            thread.post(Box::new(job));
-            return true;
-        }
         let limit = match *self.callsite.metadata().level() {
             Level::ERROR => log_queue::ERROR_LIMIT,
             Level::WARN => log_queue::WARN_LIMIT,

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use crate::runtime::application::{ApplicationContext, ApplicationThread};
+use crate::runtime::application::ApplicationContext;
 use crate::runtime::fork::PerProcess;
 use crate::runtime::helper::{self, Helper, Slot};
 use crate::telemetry::metric_names::Metric;
@@ -120,8 +120,6 @@ enum Update {
 /// One metric with one set of labels.
 struct Series {
     recorders: OnceLock<Recorders>,
-    /// Replaces `recorders` if the application's thread has its own.
-    local: OnceLock<Recorders>,
     /// The application's runtime, which a recorder may use.
     runtime: Option<Handle>,
     /// `None` in a process without ringlock's threads, where every update is reported at once.
@@ -151,7 +149,6 @@ impl Series {
         };
         let series = Arc::new(Self {
             recorders: OnceLock::new(),
-            local: OnceLock::new(),
             runtime: ApplicationContext::current().runtime,
             helper: (helper::SHARED.running()).map(|log| HELPER.running_or_start().unwrap_or(log)),
             pending: Mutex::default(),
@@ -160,15 +157,6 @@ impl Series {
             series.recorders.get_or_init(register);
             return series;
         };
-        if let Some(thread) = ApplicationThread::of_current_task() {
-            let (series, register, global) =
-                (Arc::clone(&series), register.clone(), recorder_ids());
-            thread.post(Box::new(move || {
-                if recorder_ids() != global {
-                    series.local.get_or_init(register);
-                }
-            }));
-        }
         let (own, application) = (Arc::clone(&series), ApplicationContext::current());
         helper.post(move || {
             application.with_signals(|| own.recorders.get_or_init(register));
@@ -177,15 +165,11 @@ impl Series {
         series
     }
 
-    fn recorders(&self) -> Option<&Recorders> {
-        self.local.get().or_else(|| self.recorders.get())
-    }
-
     fn update(self: &Arc<Self>, update: Update) {
         // A `Set` always takes the way of the earlier ones, so that it cannot overtake them.
         let is_deferred =
             (helper::must_not_block() || matches!(update, Update::Set(_))) && self.helper.is_some();
-        if let Some(recorders) = self.recorders().filter(|_| !is_deferred) {
+        if let Some(recorders) = self.recorders.get().filter(|_| !is_deferred) {
             return recorders.apply(update);
         }
         let mut pending = self.pending.lock();
@@ -248,7 +232,7 @@ impl Backlog {
         series.splice(..0, self.series.lock().drain(..));
         while let Some(last) = series.last() {
             // A series returns to the backlog when it has been registered.
-            if let Some(recorders) = last.recorders() {
+            if let Some(recorders) = last.recorders.get() {
                 if updates.is_empty() {
                     let mut pending = last.pending.lock();
                     updates.extend(pending.drain(..).rev());
@@ -305,10 +289,6 @@ macro_rules! version {
 
             use super::Update;
             use crate::telemetry::metric_names::{ALL, Kind};
-
-            pub(super) fn recorder_id() -> usize {
-                with_recorder(|recorder| std::ptr::from_ref(recorder).addr())
-            }
 
             pub(super) enum Handle {
                 Counter(Counter),
@@ -367,11 +347,6 @@ macro_rules! version {
 
 version!(newest, metrics);
 version!(previous, metrics_0_24);
-
-/// Identifies the recorders of the current thread.
-fn recorder_ids() -> (usize, usize) {
-    (newest::recorder_id(), previous::recorder_id())
-}
 
 /// Describes every metric to the recorders.
 pub(crate) fn describe() {

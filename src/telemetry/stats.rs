@@ -8,7 +8,6 @@ use serde::Serialize;
 
 use crate::clock::stall;
 use crate::error::{Error, Loss};
-use crate::runtime::log_queue;
 use crate::runtime::stripes::Striped;
 use crate::telemetry::handles::{CounterHandle, GaugeHandle, METRICS_ENABLED};
 use crate::telemetry::hot_keys::HotKeys;
@@ -173,9 +172,6 @@ impl CallMetrics {
     /// Records that the call failed, and returns `error`.
     #[cold]
     pub(crate) fn failed(&mut self, error: Error) -> Error {
-        if !error.is_contention() {
-            log_queue::add_all();
-        }
         if let Some((_, outcome)) = &mut self.call {
             *outcome = Outcome::from_error(&error);
         }

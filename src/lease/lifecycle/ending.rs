@@ -24,10 +24,8 @@
 //! events, sends requests or calls the local queue: a subscriber, or a node that replies
 //! synchronously, may lock the state again.
 
-use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use crate::clock;
 use crate::error::Loss;
@@ -38,18 +36,10 @@ use crate::lease::scheduler::Due;
 use crate::lease::state::{Lease, Signal};
 use crate::proto::lease_record::state::{Cleanup, Ending, LeaseState};
 use crate::proto::time::Instant;
-use crate::runtime::log_queue;
 use crate::telemetry::events;
 
 /// The maximum number of expiry timers per router for leases without keep-alive (B12).
 const MAX_LAPSE_TIMERS: usize = 65_536;
-
-/// How long an exit waits for the warning about a loss. The holder's other threads still work meanwhile.
-const WARNING_TIMEOUT: Duration = Duration::from_millis(10);
-
-thread_local! {
-    static LAST_LOSS: LastLoss = LastLoss::default();
-}
 
 impl Lease {
     /// Returns why the lease has ended, or `None` if it is valid. Ends and releases an expired
@@ -117,9 +107,7 @@ impl Lease {
             self.context.counters.lost(ending.loss);
             // Unlock the state before emitting the event, because a subscriber may read the lease.
             let fence = self.read(LeaseState::fence);
-            let ((), position) =
-                log_queue::track(|| events::lease_lost(&self.key, fence, ending.loss));
-            self.signal().warning.get_or_init(|| position);
+            events::lease_lost(&self.key, fence, ending.loss);
         }
         self.clean_up(ending, now);
     }
@@ -224,7 +212,6 @@ impl Lease {
             // Register before checking, or an end between the two steps would be missed.
             let notified = signal.changed.notified();
             if let Some(loss) = self.check(clock::now()) {
-                signal.await_warning(loss);
                 return loss;
             }
             let until = self.read(LeaseState::valid_until);
@@ -237,39 +224,11 @@ impl Lease {
         let signal = self.signal();
         loop {
             let notified = signal.changed.notified();
-            if let Some(loss) = self.read(LeaseState::ended) {
-                return signal.await_warning(loss);
+            if self.read(LeaseState::ended).is_some() {
+                return;
             }
             notified.await;
         }
-    }
-}
-
-impl Signal {
-    /// Makes the current thread wait for the warning about `loss` before it ends, because a holder may
-    /// exit at once. A blocking call waits before it returns.
-    pub(crate) fn await_warning(self: &Arc<Self>, loss: Loss) {
-        if !loss.is_voluntary() {
-            // A warning that has yet to be queued can be at any position.
-            log_queue::add_own(self.warning.get().copied().unwrap_or(u64::MAX));
-            let _ = LAST_LOSS.try_with(|it| it.0.set(Some(Arc::clone(self))));
-        }
-    }
-}
-
-/// The last loss of which a caller on this thread has learned. With glibc, `process::exit` drops this too.
-#[derive(Default)]
-struct LastLoss(Cell<Option<Arc<Signal>>>);
-
-impl Drop for LastLoss {
-    fn drop(&mut self) {
-        let Some(signal) = self.0.take() else { return };
-        let deadline = std::time::Instant::now() + WARNING_TIMEOUT;
-        // The thread that ends a lease wakes the holder before it emits the warning.
-        while signal.warning.get().is_none() && std::time::Instant::now() < deadline {
-            std::thread::yield_now();
-        }
-        log_queue::wait_at_exit(signal.warning.get().copied().unwrap_or(0), deadline);
     }
 }
 

@@ -196,8 +196,7 @@ async fn renewed_after(lease: Arc<Lease>, end: Instant) -> Option<Renewed> {
     let signal = lease.signal();
     loop {
         let notified = signal.changed.notified();
-        if let Some(loss) = lease.check(clock::now()) {
-            signal.await_warning(loss);
+        if lease.check(clock::now()).is_some() {
             return None;
         }
         let until = lease.read(LeaseState::valid_until);

@@ -295,36 +295,6 @@ async fn a_blocked_log_stops_no_renewal() {
     block_through_renewals(&guard);
 }
 
-/// A log that announces each warning.
-struct Warnings(tokio::sync::mpsc::UnboundedSender<()>);
-
-impl<S: tracing::Subscriber> Layer<S> for Warnings {
-    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
-        if *event.metadata().level() == tracing::Level::WARN {
-            let _ = self.0.send(());
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_subscriber_that_is_set_after_connecting_gets_background_events() {
-    ringlock_test_support::share_callsites();
-    let cluster = Cluster::start(Arm::Redis, 1);
-    let router = cluster.router(1).await;
-    let (sender, mut warnings) = tokio::sync::mpsc::unbounded_channel();
-    let _default =
-        tracing::subscriber::set_default(tracing_subscriber::registry().with(Warnings(sender)));
-    let _lost = router
-        .acquire(KEY)
-        .keep_alive()
-        .max_hold(BRIEF_TTL)
-        .await
-        .unwrap();
-    tokio::time::timeout(TEST_TIMEOUT, warnings.recv())
-        .await
-        .expect("the loss is logged");
-}
-
 #[test]
 fn a_caller_that_blocks_after_its_grant_stalls_no_other_task() {
     let mut builder = Builder::new_multi_thread();
