@@ -11,7 +11,6 @@ pub(crate) mod leases;
 pub(crate) mod lifecycle;
 pub(crate) mod local_queue;
 pub(crate) mod readiness;
-pub(crate) mod resume;
 pub(crate) mod reuse;
 pub(crate) mod scheduler;
 pub(crate) mod scoped;

@@ -68,7 +68,6 @@ use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::lossy::refuse_lossy;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::lease::leases::Leases;
-use crate::lease::resume::resume_on_drop;
 use crate::proto::membership::placeholder::is_exclusion;
 use crate::proto::membership::transition::Goal;
 use crate::proto::node::message::{NodeState, NodeStatus, Reply, Request};
@@ -179,7 +178,6 @@ impl Rebalancer {
         &self,
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<Plan, RebalanceError> {
-        let _resume = resume_on_drop();
         let view_nodes = self.refreshed().await?;
         let view = &view_nodes.view;
         if view.planned_next().is_some() {
@@ -306,7 +304,6 @@ impl Rebalancer {
         plan: &Plan,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = resume_on_drop();
         let view_nodes = self.refreshed().await?;
         let view = &view_nodes.view;
         let is_begun = *view.topology() == plan.from && view.next() == Some(&plan.to);
@@ -343,7 +340,6 @@ impl Rebalancer {
     /// # Cancel safety
     /// Like [`apply`](Self::apply).
     pub async fn resume(&self, progress: impl FnMut(&Progress)) -> Result<Report, RebalanceError> {
-        let _resume = resume_on_drop();
         let view_nodes = self.refreshed().await?;
         let view = &view_nodes.view;
         if view.is_automatic_change() {
@@ -368,7 +364,6 @@ impl Rebalancer {
     /// # Cancel safety
     /// Like [`apply`](Self::apply).
     pub async fn abort(&self, progress: impl FnMut(&Progress)) -> Result<Report, RebalanceError> {
-        let _resume = resume_on_drop();
         let view_nodes = self.refreshed().await?;
         if view_nodes.view.planned_next().is_none() {
             let view = view_nodes.view.id();
@@ -398,7 +393,6 @@ impl Rebalancer {
         &self,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = resume_on_drop();
         let view_nodes = self.refreshed_after_failover(&mut progress).await?;
         let _note = abort_note::Note::write(&self.leases).await;
         Executor::new(self, &view_nodes, Goal::Abort)

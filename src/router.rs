@@ -25,7 +25,6 @@ use crate::error::Error;
 use crate::lease::closing::shutdown::ShutdownReport;
 use crate::lease::guard::Guard;
 use crate::lease::leases::{Leases, unreserved_key};
-use crate::lease::resume::resume_on_drop;
 use crate::lease::scoped::{Fallible, WithError};
 use crate::proto::lease::{IntoKey, Key};
 use crate::proto::membership::view::View;
@@ -160,7 +159,6 @@ impl Router {
     /// Cancel safe.
     #[doc(alias("health", "is_ready", "ping"))]
     pub async fn check_ready(&self) -> Result<(), Error> {
-        let _resume = resume_on_drop();
         self.leases.connected(None).await?;
         health::check(&self.leases).await
     }
@@ -474,7 +472,6 @@ impl Router {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn inspect(&self, key: impl IntoKey) -> Result<Option<HeldKey>, Error> {
-        let _resume = resume_on_drop();
         let key = self.leases.check_key(key)?;
         self.leases.inspect(&key).await
     }
@@ -569,7 +566,6 @@ impl Router {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn drained(&self) -> bool {
-        let _resume = resume_on_drop();
         self.leases.drained().await
     }
 
@@ -613,7 +609,6 @@ impl Router {
     /// A dropped call has still closed the router. It revokes nothing before its timeout.
     #[doc(alias = "close")]
     pub async fn graceful_shutdown(&self, timeout: Duration) -> ShutdownReport {
-        let _resume = resume_on_drop();
         let report = self.leases.graceful_shutdown(timeout).await;
         self.finish_first_steps().await;
         report
@@ -631,7 +626,6 @@ impl Router {
     /// # Cancel safety
     /// A dropped call has still closed the router.
     pub async fn shutdown(self) -> bool {
-        let _resume = resume_on_drop();
         let is_released = self.leases.shutdown().await;
         self.finish_first_steps().await;
         is_released

@@ -19,4 +19,3 @@ pub(crate) mod thread;
     allow(dead_code, reason = "only connections to servers have batches")
 )]
 pub(crate) mod wake;
-pub(crate) mod worker;

@@ -2,15 +2,15 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
 
 use crate::error::Error;
-use crate::lease::resume::SameProcess;
 use crate::proto::lease::Fence;
-use crate::runtime::fork::ProcessOrigin;
+use crate::runtime::fork::{ProcessOrigin, SameProcess};
 use crate::telemetry::events;
+use crate::telemetry::handles;
 use crate::telemetry::span::CallSpan;
 
 /// A running acquire: the future of [`Acquire`](crate::Acquire),
@@ -41,7 +41,9 @@ impl<T> Future for Acquiring<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context)
+        let result = ready!(Pin::new(&mut self.0).poll(context));
+        handles::report_after_call();
+        Poll::Ready(result)
     }
 }
 

@@ -17,7 +17,6 @@ use crate::lease::reuse::readers::{ReadTerms, SharedKey};
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 use crate::proto::lease_record::state::LeaseState;
-use crate::runtime::worker;
 use crate::telemetry::stats::CallMetrics;
 
 impl Acquire {
@@ -81,10 +80,6 @@ impl Acquire {
             return Ok(guard);
         }
         let result = self.read_in_turn(acquire_call, &place, metrics).await;
-        // The turn has passed to the next reader.
-        if place.turn.try_lock().is_err() {
-            worker::record_wake();
-        }
         result.and_then(|guard| acquire_call.check_still_valid(&guard).map(|()| guard))
     }
 

@@ -14,8 +14,8 @@ use crate::acquire::inspect::HeldKey;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::leases::Leases;
-use crate::lease::resume::SameProcess;
 use crate::proto::lease::{Holder, Key};
+use crate::runtime::fork::SameProcess;
 
 /// The polling interval for a key that is free, or whose nodes cannot notify. A watched key is
 /// polled too, because a watch may fail silently.

@@ -8,11 +8,11 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::error::Error;
-use crate::lease::resume::{resume_on_drop, return_to_caller};
 use crate::router::connector::Connector;
 use crate::router::{Router, RouterBuilder};
 use crate::runtime::executor::Executor;
 use crate::runtime::helper;
+use crate::telemetry::handles;
 
 /// An async router and the executor of its calls.
 pub(super) struct BackgroundRuntime {
@@ -24,7 +24,6 @@ impl BackgroundRuntime {
     /// Creates a router that has connected.
     pub(super) fn connect(builder: RouterBuilder) -> Result<Self, Error> {
         let (connector, router, executor) = create(builder)?;
-        let _resume = resume_on_drop();
         run_on(&executor, connector.connect_in_task())??;
         Ok(Self { router, executor })
     }
@@ -87,7 +86,7 @@ fn run_boxed(executor: &Executor, mut work: BoxFuture<'static, ()>) -> Result<()
         let _ = sender.send(());
     });
     let ended = receiver.recv();
-    return_to_caller();
+    handles::report_after_call();
     ended.map_err(|_| Error::Closed)
 }
 

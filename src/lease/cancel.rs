@@ -13,11 +13,11 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::clock;
 use crate::error::Loss;
 use crate::lease::guard::Guard;
-use crate::lease::resume::SameProcess;
 use crate::lease::state::Phase;
 use crate::proto::lease::Key;
 use crate::proto::lease_record::state::LeaseState;
 use crate::proto::time::Instant;
+use crate::runtime::fork::SameProcess;
 
 /// The most leases that are checked one by one at every poll of their work.
 const MAX_CHECKED_LEASES: usize = 8;
@@ -142,7 +142,7 @@ impl<'a> Signals<'a> {
         });
         let origin = &guards[0].lease().context.lifecycle.origin;
         Self {
-            any_ends: SameProcess::new(origin, any_ends as _, || ()).urgent(),
+            any_ends: SameProcess::new(origin, any_ends as _, || ()),
             valid_until: earliest_expiry(guards),
         }
     }

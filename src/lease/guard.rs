@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use crate::error::{Causes, Error, Loss};
 use crate::lease::leases::Leases;
 use crate::lease::lifecycle::renewal::Renewals;
 use crate::lease::local_queue::ticket::Ticket;
-use crate::lease::resume::{SameProcess, resumed, return_to_caller};
 use crate::lease::state::Lease;
 use crate::proto::lease::{Fence, HandedOver, Key, Ttl};
 use crate::proto::lease_record::state::LeaseState;
@@ -22,8 +20,9 @@ use crate::proto::operation::extend::ExtendOutcome;
 use crate::proto::operation::release::ReleaseOutcome;
 use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
+use crate::runtime::fork::SameProcess;
 use crate::runtime::lifecycle::Lifecycle;
-use crate::telemetry::events;
+use crate::telemetry::{events, handles};
 
 /// A lease on a key, from the moment it is granted.
 ///
@@ -263,7 +262,7 @@ impl Guard {
     pub fn lost(&self) -> impl Future<Output = Loss> + Send + 'static {
         let lease = Arc::clone(&self.lease);
         let ended = Box::pin(async move { lease.ended().await });
-        SameProcess::new(&self.lifecycle().origin, ended, || Loss::Forked).urgent()
+        SameProcess::new(&self.lifecycle().origin, ended, || Loss::Forked)
     }
 
     /// Returns a stream of the new deadlines after future extends, whether manual or
@@ -313,8 +312,9 @@ impl Guard {
     /// Like [`extend`](Self::extend).
     pub async fn extend_to(&self, ttl: Duration) -> Result<(), Error> {
         self.lifecycle().check_tasks()?;
-        let extend = self.extend_with_restarts(ttl);
-        resumed(pin!(extend)).await
+        let extended = self.extend_with_restarts(ttl).await;
+        handles::report_after_call();
+        extended
     }
 
     async fn extend_with_restarts(&self, ttl: Duration) -> Result<(), Error> {
@@ -384,7 +384,6 @@ impl Guard {
         self.lease.sharing.downgrade();
         let extended = self.extend().await;
         self.lease.leave_queue();
-        return_to_caller();
         extended
     }
 
@@ -444,7 +443,6 @@ impl Guard {
         }
         self.attempts = 0;
         events::handed_over(&lease.key, self.fence);
-        return_to_caller();
         let (key, token) = (lease.key.clone(), lease.token.clone());
         Ok(HandedOver { key, token }.to_string())
     }
@@ -452,7 +450,9 @@ impl Guard {
     /// Like `release`, but also returns the reason if the lease had already ended.
     pub(crate) async fn release_with_loss(self) -> Result<(Released, Option<Loss>), Error> {
         self.lifecycle().check_origin()?;
-        Ok(resumed(pin!(self.end())).await)
+        let ended = self.end().await;
+        handles::report_after_call();
+        Ok(ended)
     }
 
     /// Ends the lease for this holder. Returns the reason if it had already ended, and whether this
@@ -518,7 +518,7 @@ impl Drop for Guard {
             self.leases.executor.flush_at_exit(|| false);
             self.leave(clock::now());
             self.leases.flush_at_exit();
-            return_to_caller();
+            handles::report_after_call();
         }
     }
 }

@@ -54,7 +54,6 @@ use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 use crate::runtime::identity_hasher::IdentityHasher;
 use crate::runtime::shrink::shrink_if_sparse;
-use crate::runtime::worker;
 use crate::telemetry::stats::Counters;
 
 /// The number of locks over which the keys are spread.
@@ -429,7 +428,7 @@ impl<H: Expires> LocalQueue<H> {
             queue.holder = Weak::new();
             drop(shard);
             match next.send(ticket) {
-                Ok(()) => return worker::record_wake(),
+                Ok(()) => return,
                 Err(mut refused) => {
                     // The waiter has given up. Disarm its ticket and loop, because the ticket's
                     // destructor would recurse once per canceled waiter.

@@ -24,7 +24,6 @@ use crate::proto::operation::release::ReleaseVotes;
 use crate::proto::time::Instant;
 use crate::runtime::helper::without_blocking;
 use crate::runtime::wake::Caller;
-use crate::runtime::worker;
 use crate::telemetry::stats::Counters;
 
 /// One lease, from before its attempt until after its release.
@@ -140,7 +139,6 @@ impl State {
             && Arc::strong_count(signal) > 1
         {
             signal.changed.notify_waiters();
-            worker::record_wake();
         }
         changed
     }
@@ -153,7 +151,6 @@ impl State {
             && self.lease_state.ended() != Some(Loss::Released)
         {
             scope.wake();
-            worker::record_wake();
         }
     }
 

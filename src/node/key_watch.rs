@@ -10,7 +10,6 @@ use tokio::sync::oneshot;
 
 use crate::proto::lease::Key;
 use crate::runtime::shrink::shrink_if_sparse;
-use crate::runtime::worker;
 
 /// The maximum number of watched keys per node. Waiters for further keys poll.
 const MAX_WATCHED: usize = 65_536;
@@ -106,7 +105,6 @@ impl Watchers {
         let watchers = self.state.lock().watchers.remove(key);
         for (_, watcher) in watchers.into_iter().flatten() {
             let _ = watcher.send(event);
-            worker::record_wake();
         }
     }
 

@@ -7,7 +7,6 @@ use super::executor::POLL_INTERVAL;
 use super::{DEFAULT_BLOCKED_TIMEOUT, Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::resume::resume_on_drop;
 use crate::proto::membership::failover::{Move, failure_timeout};
 
 impl Rebalancer {
@@ -17,7 +16,6 @@ impl Rebalancer {
         &self,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = resume_on_drop();
         // A failover that K7 has put off can be minutes away.
         let is_pending = |nodes: &ViewNodes, it: &Move| {
             nodes.view.out().contains(&it.name)
@@ -45,7 +43,6 @@ impl Rebalancer {
         &self,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = resume_on_drop();
         self.wait_while(|nodes, _| nodes.view.is_automatic_change(), progress)
             .await
     }

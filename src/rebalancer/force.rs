@@ -17,7 +17,6 @@ use crate::cluster::registry::NodeRegistry;
 use crate::cluster::startup::progress::Listener;
 use crate::config::{ConfigError, check_duration_range};
 use crate::error::Error;
-use crate::lease::resume::resume_on_drop;
 use crate::proto::membership::bootstrap::Goal;
 use crate::proto::membership::decision::{
     Blocker, Caller, Decision, Failure, ForceRequest, Group, Query, Start, Update,
@@ -125,7 +124,6 @@ impl Rebalancer {
         abandoned: impl IntoIterator<Item = String>,
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<ForceOutlook, RebalanceError> {
-        let _resume = resume_on_drop();
         let assessment = self.assessment(abandoned, changes).await?;
         let Assessment {
             before,
@@ -182,7 +180,6 @@ impl Rebalancer {
         changes: impl IntoIterator<Item = Change>,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = resume_on_drop();
         let (begun, membership) = (clock::now(), &self.leases.membership);
         self.leases.lifecycle().check()?;
         let Assessment {

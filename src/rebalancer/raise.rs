@@ -7,7 +7,6 @@ use crate::clock;
 use crate::cluster::control::driver;
 use crate::cluster::control::proposer::{self, Vote};
 use crate::cluster::nodes::ViewNodes;
-use crate::lease::resume::resume_on_drop;
 use crate::proto::lease::Fence;
 use crate::proto::membership::raise::{RaiseLimit, target_floor};
 use crate::proto::membership::transition::Goal;
@@ -46,7 +45,6 @@ impl Rebalancer {
         limit: RaiseLimit,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = resume_on_drop();
         let started_at = clock::now();
         let mut view_nodes = self.refreshed_after_failover(&mut progress).await?;
         let from = view_nodes.view.id();

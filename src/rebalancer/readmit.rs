@@ -7,7 +7,6 @@ use super::{Obstacle, Phase, Progress, RebalanceError, Rebalancer, Report};
 use crate::clock;
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::control::timers;
-use crate::lease::resume::resume_on_drop;
 use crate::proto::membership::failover::forget_failures;
 use crate::proto::membership::placeholder::excluded_at;
 use crate::proto::membership::proof::Resolution;
@@ -46,7 +45,6 @@ impl Rebalancer {
         nodes: impl IntoIterator<Item = String>,
         mut progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = resume_on_drop();
         let view_nodes = self.refreshed().await?;
         let nodes: BTreeSet<String> = nodes.into_iter().collect();
         let is_unknown = |name: &&String| view_nodes.view.index_of(name).is_none();

@@ -17,7 +17,6 @@ use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::control::timers;
 use crate::cluster::nodes::{NodeHandle, ViewNodes};
 use crate::error::{Cause, Error, NodeCause};
-use crate::lease::resume::resume_on_drop;
 use crate::proto::backoff::Backoff;
 use crate::proto::membership::failover::{Delay, forget_failures};
 use crate::proto::membership::identity::names_redis_cluster;
@@ -74,7 +73,6 @@ impl Rebalancer {
         nodes: impl IntoIterator<Item = String>,
         progress: impl FnMut(&Progress),
     ) -> Result<(), RebalanceError> {
-        let _resume = resume_on_drop();
         let nodes = nodes.into_iter().collect();
         self.wait_and_seal(nodes, None, progress).await.map(drop)
     }
@@ -122,7 +120,6 @@ impl Rebalancer {
         timeout: Option<Duration>,
         progress: impl FnMut(&Progress),
     ) -> Result<Sealed, RebalanceError> {
-        let _resume = resume_on_drop();
         let named: BTreeSet<String> = nodes.into_iter().collect();
         if named.is_empty() {
             return Err(RebalanceError::NoNodes);
@@ -269,7 +266,6 @@ impl Rebalancer {
         nodes: impl IntoIterator<Item = String>,
         progress: impl FnMut(&Progress),
     ) -> Result<Report, RebalanceError> {
-        let _resume = resume_on_drop();
         let nodes: BTreeSet<String> = nodes.into_iter().collect();
         let view_nodes = self.with_members(&nodes).await?;
         let snapshot = ClusterSnapshot::poll_all(view_nodes.handles()).await;

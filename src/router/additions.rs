@@ -9,7 +9,6 @@ use crate::cluster::nodes::ViewNodes;
 use crate::config::{ConfigError, limits};
 use crate::error::Error;
 use crate::lease::leases::Leases;
-use crate::lease::resume::resume_on_drop;
 use crate::proto::membership::additions::{Addition, Pending};
 use crate::proto::membership::topology::PermitLimit;
 use crate::proto::time::with_drift_margin;
@@ -104,7 +103,6 @@ async fn wait<T>(
     leases: &Leases,
     read: impl Fn(&ViewNodes) -> Result<T, Pending>,
 ) -> Result<T, Error> {
-    let _resume = resume_on_drop();
     let wait = leases.defaults.wait.max(MIN_WAIT);
     let mut deadline = clock::now() + wait;
     while let Err(error) = leases.connected(Some(deadline)).await {

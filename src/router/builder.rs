@@ -15,7 +15,6 @@ use crate::config::{
     Config, ConfigError, Init, NodeConfig, OnDataLoss, RouterConfig, first_duplicate,
 };
 use crate::error::Error;
-use crate::lease::resume::resume_on_drop;
 use crate::node::{MemoryNode, Node};
 use crate::proto::membership::topology::{Override, TopologyError};
 use crate::proto::membership::view::View;
@@ -23,6 +22,7 @@ use crate::proto::redact::redact;
 use crate::router::Router;
 use crate::router::connector::Connector;
 use crate::runtime::executor::Executor;
+use crate::telemetry::handles;
 
 /// A builder for configuring and connecting a [`Router`].
 #[derive(Debug, Default)]
@@ -274,9 +274,9 @@ impl RouterBuilder {
     /// # Cancel safety
     /// Like [`Router::connect`].
     pub async fn connect(self) -> Result<Router, Error> {
-        let _resume = resume_on_drop();
         let (mut connector, router) = self.into_parts()?;
         connector.connect().await?;
+        handles::report_after_call();
         Ok(router)
     }
 

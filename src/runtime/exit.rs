@@ -16,7 +16,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 
 use crate::runtime::fork::ProcessOrigin;
-use crate::runtime::{log_queue, worker};
+use crate::runtime::{log_queue, wake};
 
 /// How long a shutdown waits for the servers, and how long again for the guards that it drops afterward.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -150,7 +150,7 @@ impl ExitWork {
             }
         });
         handle.spawn(async move {
-            worker::mark();
+            wake::mark_worker();
             while work.list.changed().await.is_ok() {}
         });
     }

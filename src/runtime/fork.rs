@@ -1,7 +1,10 @@
 //! Fork detection. A forked child inherits a copy of all its parent's state, including connections
 //! and locked mutexes.
 
+use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use arc_swap::ArcSwapOption;
 #[cfg(unix)]
@@ -70,5 +73,51 @@ impl<T: Default> PerProcess<T> {
             // The fork may have interrupted an update of the parent's value.
             std::mem::forget(current);
         }
+    }
+}
+
+/// A public future that its caller can store. It runs only in the process that created it.
+///
+/// In a forked child it immediately returns a fallback value. The awaited event happens in the
+/// parent, and the future's mutexes may be held by threads that do not exist in the child.
+pub(crate) struct SameProcess<F: Future> {
+    origin: ProcessOrigin,
+    work: Option<F>,
+    elsewhere: fn() -> F::Output,
+}
+
+impl<F: Future> SameProcess<F> {
+    #[inline]
+    pub(crate) fn new(origin: &ProcessOrigin, work: F, elsewhere: fn() -> F::Output) -> Self {
+        Self {
+            origin: origin.clone(),
+            work: Some(work),
+            elsewhere,
+        }
+    }
+}
+
+impl<F: Future + Unpin> Future for SameProcess<F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        if self.origin.is_forked_child() {
+            return Poll::Ready((self.elsewhere)());
+        }
+        (self.work.as_mut()).map_or(Poll::Pending, |it| Pin::new(it).poll(context))
+    }
+}
+
+impl<F: Future> Drop for SameProcess<F> {
+    fn drop(&mut self) {
+        if self.origin.is_forked_child() {
+            std::mem::forget(self.work.take());
+        }
+    }
+}
+
+impl<F: Future> fmt::Debug for SameProcess<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SameProcess").finish_non_exhaustive()
     }
 }

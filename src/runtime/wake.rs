@@ -13,7 +13,7 @@
 //! would always find it idle, and write their requests one by one. So the connection holds requests
 //! back while many callers are about to run.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::mem::replace;
 use std::sync::Arc;
@@ -25,10 +25,9 @@ use tokio::runtime::{Handle, Id};
 use tokio::time::{Instant, sleep_until};
 
 use crate::runtime::application::ApplicationContext;
-use crate::runtime::{helper, worker};
+use crate::runtime::helper;
 
-/// For fewer replies, the extra task would cost more than it saves. With several workers, it spares even a
-/// single task one in `lease/resume.rs`.
+/// For fewer replies, the extra task would cost more than it saves.
 const MIN_BATCH: usize = 3;
 
 /// From this many callers that have their replies and have yet to run, the runtime counts as busy.
@@ -48,6 +47,13 @@ pub(crate) trait Batching: Send + Sync + 'static {
 thread_local! {
     /// Inside [`Relay::batch`], whom it relays. Also the callers that it has answered.
     static BATCH: RefCell<(Option<Audience>, Vec<Waker>)> = const { RefCell::new((None, Vec::new())) };
+
+    static IS_WORKER: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Records that the current thread runs its runtime's tasks. tokio does not tell a worker from a blocking thread.
+pub(super) fn mark_worker() {
+    IS_WORKER.set(true);
 }
 
 #[derive(Clone, Copy)]
@@ -71,7 +77,7 @@ impl TaskWakers {
 #[derive(Debug, Default)]
 pub(crate) struct Caller {
     waker: Option<Waker>,
-    /// The runtime on whose worker it waits. Cleared if its reply bypasses the relay.
+    /// The runtime on whose worker it waits.
     runtime: Option<Id>,
 }
 
@@ -79,8 +85,7 @@ impl Caller {
     pub(crate) fn register(&mut self, context: &Context<'_>) {
         if !(self.waker.as_ref()).is_some_and(|it| it.will_wake(context.waker())) {
             self.waker = Some(context.waker().clone());
-            let is_worker = worker::THREAD.with(|it| it.runs_tasks.get());
-            let task = tokio::task::try_id().filter(|_| is_worker);
+            let task = tokio::task::try_id().filter(|_| IS_WORKER.get());
             self.runtime = task.and_then(|_| Some(Handle::try_current().ok()?.id()));
         }
     }
@@ -96,14 +101,7 @@ impl Caller {
                 audience.is_some_and(|it| !it.is_only_tasks || it.tasks.include(waker))
             }));
         });
-        waker.inspect(|_| self.runtime = None)
-    }
-
-    /// Called when the caller takes its reply. After a relayed wake, it has overtaken no task.
-    pub(crate) fn resume(&self) {
-        if self.waker.is_none() && self.runtime.is_some() {
-            worker::THREAD.with(|it| it.has_overtaken.set(false));
-        }
+        waker
     }
 }
 
@@ -143,15 +141,14 @@ impl Relay {
         replies: usize,
         deliver: impl FnOnce(),
     ) {
-        let is_worthwhile = |it: &&Handle| replies >= MIN_BATCH || it.metrics().num_workers() > 1;
-        let Some(runtime) = self.runtime.as_ref().filter(is_worthwhile) else {
+        let Some(runtime) = self.runtime.as_ref().filter(|_| replies >= MIN_BATCH) else {
             return deliver();
         };
         let is_overdue = |it: &Relayed| it.deadline.is_some() && !it.has_timer;
         let audience = Audience {
             runtime: runtime.id(),
             tasks: self.tasks,
-            is_only_tasks: replies < MIN_BATCH || is_overdue(&self.relayed.lock()),
+            is_only_tasks: is_overdue(&self.relayed.lock()),
         };
         BATCH.with_borrow_mut(|it| it.0 = Some(audience));
         // The batch ends even in a panic, because other routers share the thread.
@@ -190,7 +187,7 @@ impl Relay {
 }
 
 async fn wake_in_runtime(relayed: Arc<Mutex<Relayed>>, sender: Arc<impl Batching>) {
-    worker::mark();
+    mark_worker();
     let woken = {
         let mut relayed = relayed.lock();
         (relayed.tasks, relayed.deadline) = (relayed.tasks - 1, None);

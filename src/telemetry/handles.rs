@@ -254,8 +254,21 @@ impl Backlog {
     }
 }
 
+/// Reports the pending updates unless the caller is one of several workers. Any other caller is typically
+/// `main` or a test, which may read its metrics right after a call.
 #[inline]
-pub(crate) fn has_pending() -> bool {
+pub(crate) fn report_after_call() {
+    let is_one_of_several = || {
+        let runtime = tokio::task::try_id().and_then(|_| Handle::try_current().ok());
+        runtime.is_some_and(|it| it.metrics().num_workers() > 1)
+    };
+    if has_pending() && !is_one_of_several() {
+        report_pending();
+    }
+}
+
+#[inline]
+fn has_pending() -> bool {
     HAS_PENDING.load(Ordering::Acquire)
 }
 

@@ -45,8 +45,6 @@ impl HistogramHandle {
 
 pub(crate) fn describe() {}
 
-pub(crate) fn has_pending() -> bool {
-    false
-}
+pub(crate) fn report_after_call() {}
 
 pub(crate) fn report_pending() {}

@@ -110,7 +110,7 @@ impl Semaphores {
                 changed: Notify::new(),
             })
         });
-        let caller = lane.push(self, call, refusal, misses);
+        let caller = lane.push(call, refusal, misses);
         drop(lanes);
         if is_new {
             spawn(OpenLane {
@@ -175,7 +175,6 @@ impl Drop for OpenLane {
 impl Lane {
     fn push<'a>(
         self: &Arc<Self>,
-        semaphores: &'a Semaphores,
         call: &'a AcquirePermitCall,
         refusal: Option<Error>,
         misses: u32,
@@ -199,7 +198,6 @@ impl Lane {
         state.waiting.insert(id, waiting);
         self.changed.notify_waiters();
         Caller {
-            semaphores,
             lane: Arc::clone(self),
             call,
             id,
@@ -337,7 +335,6 @@ impl Drop for Batch<'_> {
 
 /// A call's place in its lane. Dropping it leaves the lane, and releases an uncollected grant.
 pub(super) struct Caller<'a> {
-    semaphores: &'a Semaphores,
     lane: Arc<Lane>,
     call: &'a AcquirePermitCall,
     id: CallerId,
@@ -385,12 +382,6 @@ impl Drop for Caller<'_> {
         drop(state);
         if is_empty {
             self.lane.changed.notify_waiters();
-            // The dispatcher's runtime may never run again.
-            if let Some(dispatcher) = &self.lane.dispatcher
-                && self.semaphores.close_if(&self.lane, State::is_empty)
-            {
-                dispatcher.cancel();
-            }
         }
     }
 }

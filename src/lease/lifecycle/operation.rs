@@ -281,7 +281,6 @@ impl Future for OperationFuture {
         if !core.is_sending
             && let Some(outcome) = core.outcome.take()
         {
-            core.caller.resume();
             drop(core);
             self.is_over = true;
             return Poll::Ready(Some(outcome));

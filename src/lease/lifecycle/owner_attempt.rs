@@ -91,7 +91,6 @@ impl Future for OwnerFuture {
             verdict.caller.register(context);
             return Poll::Pending;
         };
-        verdict.caller.resume();
         state.phase = Phase::Held(Holding::default());
         *is_over = true;
         Poll::Ready(Some(outcome))

@@ -70,7 +70,6 @@ impl Lease {
                 release.caller.register(context);
                 return Poll::Pending;
             };
-            release.caller.resume();
             Poll::Ready(outcome)
         });
         polled.map_or(Poll::Ready(None), |polled| polled.map(Some))

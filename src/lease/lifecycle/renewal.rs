@@ -14,7 +14,6 @@ use crate::cluster::nodes::ViewNodes;
 use crate::error::{Error, Loss};
 use crate::lease::lifecycle::operation::{Operation, OperationFuture};
 use crate::lease::lifecycle::renewal_queue::{Renew, RenewalSlot};
-use crate::lease::resume::SameProcess;
 use crate::lease::reuse::retained::Retained;
 use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
@@ -23,6 +22,7 @@ use crate::proto::lease_record::state::{LeaseState, TimerAction};
 use crate::proto::operation::extend::{Extend, ExtendParams};
 use crate::proto::operation::running::Running;
 use crate::proto::time::Instant;
+use crate::runtime::fork::SameProcess;
 
 impl Lease {
     /// Schedules the lease's renewals, if keep-alive was requested.

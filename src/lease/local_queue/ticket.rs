@@ -10,7 +10,6 @@ use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::{Expires, LocalQueue, QueueId};
 use crate::node::wait_queue::SavedEntry;
 use crate::proto::time::Instant;
-use crate::runtime::worker;
 
 /// The right to contend for a key, and then to hold it.
 #[derive(Debug)]
@@ -94,7 +93,6 @@ impl<H: Expires> Ticket<H> {
         let is_brief = || holder.valid_until() <= clock::now() + clock::MAX_SLEEP_INTERVAL;
         if let Some(watch) = watch.filter(|_| is_brief()) {
             watch.notify_one();
-            worker::record_wake();
         }
         HeldTurn {
             queues: Arc::clone(&self.queues),

@@ -295,45 +295,6 @@ async fn a_blocked_log_stops_no_renewal() {
     block_through_renewals(&guard);
 }
 
-#[test]
-fn a_caller_that_blocks_after_its_grant_stalls_no_other_task() {
-    let mut builder = Builder::new_multi_thread();
-    let runtime = builder
-        .worker_threads(2)
-        .global_queue_interval(1)
-        .enable_all()
-        .build()
-        .unwrap();
-    let server = RedisServer::start();
-    let connect = Router::builder()
-        .node("a", server.url())
-        .init(Init::Now)
-        .connect();
-    let router = runtime.block_on(connect).unwrap();
-    let (beat, beats) = mpsc::channel();
-    runtime.spawn(async move {
-        while beat.send(()).is_ok() {
-            tokio::time::sleep(ms(0)).await;
-        }
-    });
-    let caller = runtime.spawn(async move {
-        tokio::time::sleep(ms(5)).await;
-        for _ in 0..300 {
-            let _guard = router.acquire(KEY).await.unwrap();
-            beats.try_iter().for_each(drop);
-            beats
-                .recv_timeout(TEST_TIMEOUT)
-                .expect("the other task runs");
-        }
-    });
-    while !caller.is_finished() {
-        // Keeps the idle worker driving the timers.
-        runtime.spawn(async {});
-        std::thread::sleep(ms(2));
-    }
-    runtime.block_on(caller).unwrap();
-}
-
 /// Many replies at once make the connection hold its next requests for the callers, which never get to run.
 #[tokio::test]
 async fn a_request_is_sent_although_its_caller_blocks_a_busy_runtime() {
@@ -372,23 +333,4 @@ async fn a_request_is_sent_although_its_caller_blocks_a_busy_runtime() {
             .join_all()
             .await;
     }
-}
-
-/// As in a stream, one job's release wakes a waiter and awaits its reply, and the next job blocks.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_blocks_does_not_stall_the_waiter_that_its_neighbor_has_woken() {
-    let cluster = Cluster::start(Arm::Redis, 1);
-    let router = cluster.router(1).await;
-    let jobs = async move {
-        let _other = router.acquire("other").await.unwrap();
-        let held = router.acquire(KEY).await.unwrap();
-        let waiter = tokio::spawn(router.acquire(KEY).into_future());
-        eventually(TEST_TIMEOUT, "it waits", || router.stats().waiting > 0).await;
-        let next_job = async {
-            router.try_acquire("other").await.unwrap_err();
-            wait_until(TEST_TIMEOUT, "it is served", || waiter.is_finished());
-        };
-        tokio::join!(biased; held.release(), next_job).0.unwrap();
-    };
-    tokio::spawn(jobs).await.unwrap();
 }
