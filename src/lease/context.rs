@@ -39,7 +39,7 @@ impl LeaseContext {
         Self {
             renewals: RenewalQueue::new(&scheduler),
             scheduler,
-            outstanding: OutstandingOperations::new(executor),
+            outstanding: OutstandingOperations::default(),
             lifecycle: Lifecycle::new(executor),
             counters: Arc::default(),
             token_bits: TokenBits::default(),

@@ -514,8 +514,6 @@ impl Drop for Guard {
             return;
         }
         if self.attempts > 0 {
-            // The runtime must be known before the release starts, and may have to wait right after.
-            self.leases.executor.flush_at_exit(|| false);
             self.leave(clock::now());
             self.leases.flush_at_exit();
             handles::report_after_call();

@@ -32,7 +32,7 @@ impl ApplicationContext {
             runtime: Handle::try_current().ok(),
             subscriber: subscriber_of_thread(),
             signals: Arc::new(signals::Mask::current()),
-            exit_work: ExitWork::new(Handle::try_current().ok().map(|it| it.id())),
+            exit_work: ExitWork::default(),
         })
     }
 

@@ -76,11 +76,8 @@ impl Executor {
     /// cannot wait for tasks that the application runs itself.
     #[inline]
     pub(crate) fn flush_at_exit(&self, is_last_guard: impl FnOnce() -> bool) {
-        if matches!(self.host, Host::Pool(_) | Host::Thread(_))
-            && !helper::must_not_block()
-            && let Ok(runtime) = Handle::try_current()
-        {
-            (self.application.exit_work).flush_at_shutdown_of(&runtime, is_last_guard);
+        if matches!(self.host, Host::Pool(_) | Host::Thread(_)) && !helper::must_not_block() {
+            self.application.exit_work.flush_at_shutdown(is_last_guard);
         }
     }
 

@@ -3,15 +3,13 @@
 //! That shutdown usually precedes the exit of the process, which does not wait for ringlock's
 //! threads. A guard that is dropped at the end of `main` could then leave its key locked.
 //!
-//! The runtime that has created the router waits for all of its work. Any other runtime may be one of
-//! many that come and go, so it waits only for the operations that it has started.
+//! One runtime at a time waits: the one that has created the router, or else the next one that uses it.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
 use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 
@@ -44,74 +42,17 @@ pub(crate) trait Flush: Send + Sync {
     }
 }
 
-/// Counts unfinished work by its clones.
-pub(crate) type Token = Arc<()>;
-
 /// What one router must flush. Each of its tasks and helper jobs has a handle.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ExitWork {
     list: watch::Sender<Vec<Weak<dyn Flush>>>,
     /// The position of the router's last event in the log's queue.
     pub(super) last_event: Arc<AtomicU64>,
-    pub(crate) runtimes: Arc<Runtimes>,
-}
-
-/// The runtimes that have used a router. Each has a task that waits for its shutdown.
-#[derive(Debug, Default)]
-pub(crate) struct Runtimes {
-    creator: Option<Id>,
-    all: ArcSwap<Vec<Arc<Runtime>>>,
-    /// Whether any but the creator has. Most routers have one runtime, and need not ask for it.
-    has_others: AtomicBool,
-}
-
-#[derive(Debug)]
-struct Runtime {
-    id: Id,
-    /// `None` for the router's creator.
-    operations: Option<Token>,
-    is_ending: AtomicBool,
-}
-
-impl Runtimes {
-    /// Returns the record of runtime `id` if it is new or ending.
-    fn add(&self, id: Id) -> Option<Arc<Runtime>> {
-        let all = self.all.load();
-        if let Some(known) = all.iter().find(|it| it.id == id) {
-            return known.is_ending.load(SeqCst).then(|| Arc::clone(known));
-        }
-        let new = Arc::new(Runtime {
-            id,
-            operations: (self.creator != Some(id)).then(Token::default),
-            is_ending: AtomicBool::new(false),
-        });
-        self.has_others.fetch_or(new.operations.is_some(), SeqCst);
-        let alive = all.iter().filter(|it| !it.is_ending.load(SeqCst));
-        let next = Arc::new(alive.chain([&new]).cloned().collect());
-        let is_added = Arc::ptr_eq(&all, &self.all.compare_and_swap(&all, next));
-        if is_added { Some(new) } else { self.add(id) }
-    }
-
-    /// Returns the token for an operation that the current runtime starts, if that will wait for it.
-    pub(crate) fn token(&self) -> Option<Token> {
-        let runtime = self.has_others.load(SeqCst).then(Handle::try_current)?;
-        let (id, all) = (runtime.ok()?.id(), self.all.load());
-        all.iter().find(|it| it.id == id)?.operations.clone()
-    }
+    /// Whether a runtime has yet to wait for this work.
+    is_awaited: Arc<AtomicBool>,
 }
 
 impl ExitWork {
-    pub(super) fn new(creator: Option<Id>) -> Self {
-        Self {
-            list: watch::Sender::default(),
-            last_event: Arc::default(),
-            runtimes: Arc::new(Runtimes {
-                creator,
-                ..Runtimes::default()
-            }),
-        }
-    }
-
     pub(crate) fn add(&self, work: Weak<dyn Flush>) {
         self.list.send_if_modified(|list| {
             list.retain(|it| it.strong_count() > 0);
@@ -120,32 +61,39 @@ impl ExitWork {
         });
     }
 
-    /// Makes sure that `handle` has an idle task whose cancellation waits for the work. The task ends
-    /// with the last clone of this value.
+    /// Unless another runtime will wait, gives the current one an idle task whose cancellation waits for
+    /// the work. The task ends with the last clone of this value.
     ///
     /// The shutdown drops the other tasks in any order, so their guards may come here after that wait.
     /// Only the last guard waits again, so that their releases share round trips.
-    pub(super) fn flush_at_shutdown_of(&self, handle: &Handle, is_last: impl FnOnce() -> bool) {
-        let Some(runtime) = self.runtimes.add(handle.id()) else {
+    pub(super) fn flush_at_shutdown(&self, is_last_guard: impl FnOnce() -> bool) {
+        if self.is_awaited.load(SeqCst) {
+            return;
+        }
+        let Ok(handle) = Handle::try_current() else {
             return;
         };
         let work = Awaited {
             list: self.list.subscribe(),
             last_event: Arc::clone(&self.last_event),
-            runtime,
+            runtime: handle.id(),
         };
-        if work.runtime.is_ending.load(SeqCst) {
+        if Shutdown::has_begun(work.runtime) {
             return Shutdown::with(work, |shutdown, work| {
                 if !std::mem::replace(&mut shutdown.has_late_guards, true) {
                     shutdown.time_left = EXIT_TIMEOUT;
                 }
-                is_last().then(|| shutdown.finish(work));
+                is_last_guard().then(|| shutdown.finish(work));
             });
         }
-        let origin = ProcessOrigin::current();
+        if self.is_awaited.swap(true, SeqCst) {
+            return;
+        }
+        let (origin, is_awaited) = (ProcessOrigin::current(), Arc::clone(&self.is_awaited));
         let mut work = scopeguard::guard(work, move |work| {
             if !origin.is_forked_child() && work.list.has_changed().is_ok() {
-                work.runtime.is_ending.store(true, SeqCst);
+                // First, so that no guard on another worker relies on a wait that is about to end.
+                is_awaited.store(false, SeqCst);
                 Shutdown::with(work, Shutdown::finish);
             }
         });
@@ -167,7 +115,7 @@ impl ExitWork {
 struct Awaited {
     list: watch::Receiver<Vec<Weak<dyn Flush>>>,
     last_event: Arc<AtomicU64>,
-    runtime: Arc<Runtime>,
+    runtime: Id,
 }
 
 /// The routers of one runtime, which share their timeouts.
@@ -180,11 +128,16 @@ struct Shutdown {
 }
 
 impl Shutdown {
+    fn has_begun(runtime: Id) -> bool {
+        let is_same = |it: &Self| it.routers[0].runtime == runtime;
+        SHUTDOWN.try_with(|it| it.borrow().as_ref().is_some_and(is_same)) == Ok(true)
+    }
+
     /// Adds `work` to this thread's record of its runtime's shutdown, and calls `update` with both.
     fn with(work: Awaited, update: impl FnOnce(&mut Self, &Awaited)) {
         let _ = SHUTDOWN.try_with(|shutdown| {
             let mut shutdown = shutdown.borrow_mut();
-            shutdown.take_if(|it| it.routers[0].runtime.id != work.runtime.id);
+            shutdown.take_if(|it| it.routers[0].runtime != work.runtime);
             let shutdown = shutdown.get_or_insert_with(|| Self {
                 time_left: EXIT_TIMEOUT,
                 has_late_guards: false,
@@ -192,7 +145,7 @@ impl Shutdown {
                 routers: Vec::new(),
                 origin: ProcessOrigin::current(),
             });
-            let is_same = |it: &Awaited| Arc::ptr_eq(&it.runtime, &work.runtime);
+            let is_same = |it: &Awaited| it.list.same_channel(&work.list);
             if !shutdown.routers.iter().any(is_same) {
                 shutdown.routers.push(work.clone());
             }
@@ -209,11 +162,6 @@ impl Shutdown {
     fn wait_for(&mut self, work: &Awaited) {
         let deadline = Instant::now() + self.time_left;
         let is_early = || Instant::now() < deadline;
-        if let Some(own) = &work.runtime.operations {
-            wait_while(|| Token::strong_count(own) > 1 && is_early());
-            self.time_left = deadline.saturating_duration_since(Instant::now());
-            return;
-        }
         let list = work.list.borrow().clone();
         (list.iter().filter_map(Weak::upgrade)).for_each(|it| it.start_flush());
         for work in list {

@@ -10,29 +10,14 @@ use tokio::sync::Notify;
 
 use crate::clock;
 use crate::proto::time::Instant;
-use crate::runtime::executor::Executor;
-use crate::runtime::exit::{Runtimes, Token};
-use crate::runtime::helper;
 use crate::runtime::stripes::Striped;
 
 /// The outstanding operations of one router.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct OutstandingOperations {
-    stripes: Striped<Arc<Account>>,
+    stripes: Striped<Arc<Count>>,
     /// Until when abandoned releases may leave keys locked, in nanoseconds.
     unreleased_until: AtomicU64,
-    /// `None` if no runtime waits at its shutdown.
-    runtimes: Option<Arc<Runtimes>>,
-}
-
-/// Where an operation is counted. Most operations share the account of their stripe, so that a
-/// lease needs room for only one pointer.
-#[derive(Debug, Default)]
-#[repr(align(64))]
-struct Account {
-    count: Arc<Count>,
-    /// Set if a runtime other than the router's creator waits for the operation.
-    _runtime: Option<Token>,
 }
 
 #[derive(Debug, Default)]
@@ -46,27 +31,11 @@ struct Count {
 }
 
 impl OutstandingOperations {
-    pub(crate) fn new(executor: &Executor) -> Self {
-        let runtimes = &executor.application.exit_work.runtimes;
-        Self {
-            stripes: Striped::default(),
-            unreleased_until: AtomicU64::new(0),
-            runtimes: Some(Arc::clone(runtimes)).filter(|_| executor.blockable_runtime().is_none()),
-        }
-    }
-
     /// Counts an operation until the result is dropped.
     pub(crate) fn start(&self) -> Outstanding {
-        let shared = self.stripes.local();
-        shared.count.started.fetch_add(1, SeqCst);
-        let runtimes = self.runtimes.as_ref().filter(|_| !helper::must_not_block());
-        Outstanding(match runtimes.and_then(|it| it.token()) {
-            None => Arc::clone(shared),
-            token => Arc::new(Account {
-                count: Arc::clone(&shared.count),
-                _runtime: token,
-            }),
-        })
+        let count = self.stripes.local();
+        count.started.fetch_add(1, SeqCst);
+        Outstanding(Arc::clone(count))
     }
 
     /// Records that a release was given up, so that its key may stay locked `until` then.
@@ -81,7 +50,7 @@ impl OutstandingOperations {
             // An operation may start another one on a stripe that was already idle.
             while !self.is_empty() {
                 for stripe in self.stripes.iter() {
-                    stripe.count.wait_until_idle().await;
+                    stripe.wait_until_idle().await;
                 }
                 tokio::task::coop::consume_budget().await;
             }
@@ -92,16 +61,12 @@ impl OutstandingOperations {
 
     pub(crate) fn is_empty(&self) -> bool {
         // Read `finished` first, so that every operation seen finishing is also seen starting.
-        let finished: u64 = self
-            .stripes
-            .iter()
-            .map(|it| it.count.finished.load(SeqCst))
-            .sum();
+        let finished: u64 = self.stripes.iter().map(|it| it.finished.load(SeqCst)).sum();
         finished
             == self
                 .stripes
                 .iter()
-                .map(|it| it.count.started.load(SeqCst))
+                .map(|it| it.started.load(SeqCst))
                 .sum::<u64>()
     }
 }
@@ -118,11 +83,11 @@ impl Count {
 
 /// An operation is outstanding while this value lives.
 #[derive(Debug)]
-pub(crate) struct Outstanding(Arc<Account>);
+pub(crate) struct Outstanding(Arc<Count>);
 
 impl Drop for Outstanding {
     fn drop(&mut self) {
-        let count = &self.0.count;
+        let count = &self.0;
         let finished = count.finished.fetch_add(1, SeqCst) + 1;
         if count.is_watched.load(SeqCst) && finished == count.started.load(SeqCst) {
             count.idle.notify_waiters();

@@ -7,8 +7,7 @@ use std::task::Poll;
 use parking_lot::Mutex;
 use ringlock::{Change, Guard, Init, Loss, NodeConfig, Password, Router, blocking};
 use ringlock_test_support::{
-    ARMS, Arm, BRIEF_TTL, Cluster, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, eventually, ms,
-    wait_until,
+    ARMS, Arm, BRIEF_TTL, Cluster, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, ms, wait_until,
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};

@@ -1,8 +1,8 @@
-//! The shutdown of a runtime waits for the releases of its guards, whichever runtime has connected.
+//! The shutdown of a runtime waits for the releases of a router that no other runtime waits for.
 
 use ringlock::{Init, Router};
 use ringlock_test_support::proxy::{Mode, Proxy};
-use ringlock_test_support::{KEY, RedisServer, ms};
+use ringlock_test_support::{RedisServer, ms};
 use tokio::runtime::{Builder, Runtime};
 
 const GUARDS: usize = 20;
@@ -32,22 +32,6 @@ fn no_key_stays_locked_after_the_shutdown_of_a_later_runtime() {
         drop(runtime);
         let locked = redis::cmd("KEYS").arg("*job/*").query(&mut server.client());
         assert_eq!(locked, Ok(Vec::<String>::new()));
-    }
-}
-
-#[test]
-fn a_guard_that_another_runtime_has_acquired_is_awaited_too() {
-    let server = RedisServer::start();
-    let proxy = Proxy::in_mode(server.socket(), Mode::Slow(ms(5)));
-    let builder = Router::builder().node("a", proxy.url()).init(Init::Now);
-    let [first, _] = runtimes();
-    let router = first.block_on(builder.connect()).unwrap();
-    for runtime in runtimes() {
-        let guard = first.block_on(router.acquire(KEY).into_future()).unwrap();
-        runtime.spawn(async { (guard, std::future::pending::<()>().await) });
-        drop(runtime);
-        let exists = redis::Cmd::exists(format!("ringlock:{KEY}"));
-        assert_eq!(exists.query(&mut server.client()), Ok(false));
     }
 }
 

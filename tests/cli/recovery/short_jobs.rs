@@ -26,12 +26,6 @@ fn serves(testbed: &Testbed) -> bool {
         .unwrap()
 }
 
-fn field(testbed: &Testbed, name: &str) -> Option<String> {
-    redis::Cmd::hget("ringlock!m", name)
-        .query(&mut testbed.servers[2].client())
-        .unwrap()
-}
-
 /// Lets `seconds` pass on all servers. Returns true if both that have stayed up have a timer.
 fn age_timers(testbed: &Testbed, seconds: u64) -> bool {
     age_quarantine(testbed, seconds);
