@@ -14,7 +14,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 
 use crate::runtime::fork::ProcessOrigin;
-use crate::runtime::{log_queue, wake};
+use crate::runtime::{log_queue, worker};
 
 /// How long a shutdown waits for the servers, and how long again for the guards that it drops afterward.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -98,7 +98,7 @@ impl ExitWork {
             }
         });
         handle.spawn(async move {
-            wake::mark_worker();
+            worker::mark();
             while work.list.changed().await.is_ok() {}
         });
     }

@@ -13,7 +13,7 @@
 //! would always find it idle, and write their requests one by one. So the connection holds requests
 //! back while many callers are about to run.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem::replace;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::time::{Instant, sleep_until};
 
 use crate::runtime::application::ApplicationContext;
-use crate::runtime::helper;
+use crate::runtime::{helper, worker};
 
 /// For fewer replies, the extra task would cost more than it saves.
 const MIN_BATCH: usize = 3;
@@ -47,13 +47,6 @@ pub(crate) trait Batching: Send + Sync + 'static {
 thread_local! {
     /// Inside [`Relay::batch`], whom it relays. Also the callers that it has answered.
     static BATCH: RefCell<(Option<Audience>, Vec<Waker>)> = const { RefCell::new((None, Vec::new())) };
-
-    static IS_WORKER: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Records that the current thread runs its runtime's tasks. tokio does not tell a worker from a blocking thread.
-pub(super) fn mark_worker() {
-    IS_WORKER.set(true);
 }
 
 #[derive(Clone, Copy)]
@@ -85,7 +78,7 @@ impl Caller {
     pub(crate) fn register(&mut self, context: &Context<'_>) {
         if !(self.waker.as_ref()).is_some_and(|it| it.will_wake(context.waker())) {
             self.waker = Some(context.waker().clone());
-            let task = tokio::task::try_id().filter(|_| IS_WORKER.get());
+            let task = tokio::task::try_id().filter(|_| worker::is_current());
             self.runtime = task.and_then(|_| Some(Handle::try_current().ok()?.id()));
         }
     }
@@ -187,7 +180,7 @@ impl Relay {
 }
 
 async fn wake_in_runtime(relayed: Arc<Mutex<Relayed>>, sender: Arc<impl Batching>) {
-    mark_worker();
+    worker::mark();
     let woken = {
         let mut relayed = relayed.lock();
         (relayed.tasks, relayed.deadline) = (relayed.tasks - 1, None);

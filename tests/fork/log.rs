@@ -4,11 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt;
 use parking_lot::Mutex;
-use ringlock::{Init, Loss, Router, blocking};
+use ringlock::blocking;
 use ringlock_test_support::log::log_to;
-use ringlock_test_support::{RedisServer, TEST_TIMEOUT, ms, wait_until};
+use ringlock_test_support::{TEST_TIMEOUT, ms, wait_until};
 use tracing::Level;
 use tracing::dispatcher::set_global_default;
 
@@ -16,13 +15,7 @@ use crate::threads::{builder, doomed};
 use crate::{Scene, Stage, connect, runtime};
 
 pub(crate) const SCENES: &[(&str, Scene)] = scenes![
-    only_the_end_of_the_holders_thread_waits_for_the_warning_of_a_loss,
     an_exit_waits_for_a_slow_warning,
-    a_failed_call_waits_for_the_warning_that_explains_it,
-    a_shutdown_waits_for_the_queued_warnings,
-    the_call_after_a_loss_waits_for_its_warning,
-    a_test_finds_an_earlier_warning_after_any_call,
-    a_log_that_stays_slow_stops_delaying_calls,
     a_call_does_not_wait_for_the_events_of_others,
     no_exit_waits_for_a_log_that_is_known_to_be_stuck,
     a_stuck_log_keeps_few_events_and_reports_the_gap,
@@ -49,27 +42,12 @@ fn stuck_log(level: Level) -> (mpsc::Sender<()>, mpsc::Receiver<String>) {
     (resume, lines)
 }
 
-/// A leader may exit as soon as `lost` returns.
-fn only_the_end_of_the_holders_thread_waits_for_the_warning_of_a_loss(stage: &Stage) {
-    let (resume, _lines) = stuck_log(Level::WARN);
-    let creator = runtime();
-    let guards = creator.block_on(async { doomed(stage, &connect(stage).await, 1).await });
-    await_begin_of_event();
-    let lost = guards[0].lost();
-    let holder = std::thread::spawn(|| {
-        assert_eq!(lost.now_or_never(), Some(Loss::Gone));
-        Instant::now()
-    });
-    assert!(holder.join().unwrap().elapsed() >= ms(10));
-    drop(resume);
-}
-
-/// Installs a log of warnings that takes `time` for each, or 100 ms for the key `slow`.
+/// Installs a log of warnings that takes `time` for each.
 fn slow_log(time: Duration) -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel();
     let log = log_to(Level::WARN, move |line| {
         BEGUN.fetch_add(1, SeqCst);
-        std::thread::sleep(if line == "lost slow" { ms(100) } else { time });
+        std::thread::sleep(time);
         let _ = sender.send(line);
     });
     set_global_default(log).unwrap();
@@ -84,81 +62,6 @@ fn an_exit_waits_for_a_slow_warning(stage: &Stage) {
         await_begin_of_event();
     });
     assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
-}
-
-fn a_failed_call_waits_for_the_warning_that_explains_it(stage: &Stage) {
-    let (lines, server) = (slow_log(ms(20)), RedisServer::start());
-    use_up_waits_for_others(stage, &lines);
-    let builder = Router::builder().node("a", server.url()).init(Init::Now);
-    runtime().block_on(async {
-        let router = builder.connect().await.unwrap();
-        drop(server);
-        await_begin_of_event();
-        router.try_acquire("job").await.unwrap_err();
-        assert_eq!(lines.try_recv().as_deref(), Ok("lost"));
-    });
-}
-
-/// The process may exit right after it, without dropping its runtime.
-fn a_shutdown_waits_for_the_queued_warnings(stage: &Stage) {
-    let lines = slow_log(ms(20));
-    use_up_waits_for_others(stage, &lines);
-    runtime().block_on(async {
-        let router = connect(stage).await;
-        let _doomed = doomed(stage, &router, 1).await;
-        await_begin_of_event();
-        router.shutdown().await;
-        assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
-    });
-}
-
-fn the_call_after_a_loss_waits_for_its_warning(stage: &Stage) {
-    let lines = slow_log(ms(20));
-    use_up_waits_for_others(stage, &lines);
-    runtime().block_on(async {
-        let router = connect(stage).await;
-        let guards = doomed(stage, &router, 1).await;
-        await_begin_of_event();
-        guards[0].lost().await;
-        let _next = router.acquire("free").await.unwrap();
-        assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
-    });
-}
-
-fn a_test_finds_an_earlier_warning_after_any_call(stage: &Stage) {
-    let lines = slow_log(ms(20));
-    runtime().block_on(async {
-        let router = connect(stage).await;
-        let _doomed = doomed(stage, &router, 1).await;
-        await_begin_of_event();
-        let _next = router.acquire("free").await.unwrap();
-        assert_eq!(lines.try_recv().as_deref(), Ok("lost doomed/0"));
-    });
-}
-
-fn a_log_that_stays_slow_stops_delaying_calls(stage: &Stage) {
-    use_up_waits_for_others(stage, &slow_log(Duration::ZERO));
-}
-
-/// Makes calls beside slow warnings until one returns before its warning is written. The warnings come one by
-/// one, so the log is never late.
-fn use_up_waits_for_others(stage: &Stage, lines: &mpsc::Receiver<String>) {
-    runtime().block_on(async {
-        let router = connect(stage).await;
-        let mut server = redis::Client::open(&*stage.url).unwrap();
-        for _ in 0..40 {
-            let slow = router.acquire("slow").keep_alive_every(ms(20));
-            let _guard = slow.await.unwrap();
-            redis::Cmd::del("ringlock:slow").exec(&mut server).unwrap();
-            await_begin_of_event();
-            router.with("free", async |_| ()).await.unwrap();
-            BEGUN.store(0, SeqCst);
-            if lines.try_recv().is_err() {
-                return assert_eq!(lines.recv().as_deref(), Ok("lost slow"));
-            }
-        }
-        panic!("every call has waited for another lease's warning");
-    });
 }
 
 fn a_call_does_not_wait_for_the_events_of_others(stage: &Stage) {

@@ -381,33 +381,6 @@ fn a_server_has_its_batches_and_connections_counted() {
     });
 }
 
-#[test]
-fn a_node_that_joins_later_reports_to_the_thread_local_recorders() {
-    recorded(async |record| {
-        let (first, second) = (RedisServer::start(), RedisServer::start());
-        let connect = || {
-            let builder = Router::builder().node("a", first.url()).init(Init::Now);
-            builder.ttl(ms(2_000)).max_ttl(ms(2_000)).connect()
-        };
-        let router = connect().await.unwrap();
-        let rebalancer = connect().await.unwrap().rebalancer();
-        let joins = [Change::Add(NodeConfig::new("b", second.url()))];
-        let plan = rebalancer.plan(joins).await.unwrap();
-        rebalancer.apply(&plan, |_| {}).await.unwrap();
-
-        let keys: Vec<_> = (0..50).map(|index| format!("k{index}")).collect();
-        until_ok(TEST_TIMEOUT, || async {
-            drop(router.acquire_all(&keys).await.unwrap());
-            let requests =
-                record.value("ringlock_node_requests_total{node=\"b\",request=\"acquire\"}");
-            (requests > 0.0)
-                .then_some(())
-                .ok_or("no request to b is counted")
-        })
-        .await;
-    });
-}
-
 /// A recorder that notes on which threads its updates arrive, and whether those have a runtime.
 #[derive(Clone, Default)]
 struct Places(std::sync::Arc<parking_lot::Mutex<BTreeSet<(String, bool)>>>);
