@@ -93,6 +93,9 @@ pub(super) fn view_of_other_cluster(
         return (!snapshot.is_member(&report.name) && server.belongs_elsewhere(view))
             .then(|| own.id());
     }
+    if own.cluster() == view.cluster() {
+        return None;
+    }
     let identity = identify(own, &server.status)?;
     let has_moved = |node| {
         identity != node
@@ -103,7 +106,7 @@ pub(super) fn view_of_other_cluster(
     };
     let is_replaced =
         origin(own.cluster()) == origin(view.cluster()) && own.has_majority(has_moved);
-    (own.cluster() != view.cluster() && !is_replaced).then(|| own.id())
+    (!is_replaced).then(|| own.id())
 }
 
 fn server_view(report: &ServerReport<'_>) -> Option<ServerView> {
