@@ -103,7 +103,7 @@ impl RedisNode {
 
     /// Creates a node that events and metrics call `name`, and starts its tasks.
     fn start(name: &str, address: Arc<Address>, options: RedisOptions, executor: Executor) -> Self {
-        let pipeline = Arc::new(Pipeline::new(PipelineMeter::new(name), options.literal));
+        let pipeline = Arc::new(Pipeline::new(PipelineMeter::new(name), &options));
         (pipeline.evictions).set_ignored(options.on_data_loss == OnDataLoss::Continue);
         let tracker = Tracker::new(Arc::clone(&address), &options);
         executor

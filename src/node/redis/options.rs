@@ -60,6 +60,8 @@ pub struct RedisOptions {
     pub(crate) proof_times: Times,
     /// See [`RouterConfig::manual_promotion`](crate::RouterConfig::manual_promotion).
     pub(crate) manual_promotion: bool,
+    /// The usual TTL of the router's leases, which bounds the queueing inside the server.
+    pub(crate) ttl: Duration,
 }
 
 /// Returns the key prefix of permits. It is inside ringlock's namespace, so no lock key collides
@@ -86,6 +88,7 @@ impl Default for RedisOptions {
             on_data_loss: defaults.on_data_loss,
             proof_times: Times::configured(defaults.max_ttl, defaults.view_lease),
             manual_promotion: defaults.manual_promotion,
+            ttl: defaults.ttl,
         }
     }
 }
@@ -107,6 +110,7 @@ impl RedisOptions {
             on_data_loss: config.router.on_data_loss,
             proof_times: Times::configured(config.router.max_ttl, config.router.view_lease),
             manual_promotion: config.router.manual_promotion,
+            ttl: config.router.ttl,
         }
     }
 

@@ -4,6 +4,9 @@
 //! is halved when latency rises far above its minimum, and otherwise grows by one, like TCP's
 //! (Jacobson, “Congestion Avoidance and Control”, 1988). Stalls of this process do not count as
 //! latency.
+//!
+//! The minimum must be able to rise, because the network path may change. A lasting queue looks the same,
+//! so the rise is bounded by a fraction of the TTL. Renewals would otherwise wait ever longer.
 
 use std::time::Duration;
 
@@ -35,6 +38,9 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 /// Each reply raises `base_rtt` by one part in this many, because the network path may change.
 const AGING: u32 = 64;
 
+/// The window accepts queueing of up to one part in this many of the TTL.
+const QUEUEING_PER_TTL: u32 = 20;
+
 /// The timing of a batch in flight.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoundTrip {
@@ -62,6 +68,8 @@ pub(crate) struct Window {
     /// Timely replies since the window last changed.
     in_time: u32,
     base_rtt: Duration,
+    /// How far `base_rtt` may rise above `min_rtt`.
+    max_rise: Duration,
     /// The shortest round trip ever. Unlike `base_rtt` it does not age, so that load cannot make a
     /// nearby server look distant.
     min_rtt: Option<Duration>,
@@ -75,12 +83,14 @@ pub(crate) struct Window {
     shrunk_at: Instant,
 }
 
-impl Default for Window {
-    fn default() -> Self {
+impl Window {
+    /// Creates the window of a router whose leases last for `ttl`.
+    pub(crate) fn new(ttl: Duration) -> Self {
         Self {
             batches: MAX_NEARBY_BATCHES,
             in_time: 0,
             base_rtt: Duration::MAX,
+            max_rise: ttl / (QUEUEING_PER_TTL * SLOW_RTT_FACTOR),
             min_rtt: None,
             limit: MAX_NEARBY_BATCHES,
             expected: Duration::ZERO,
@@ -88,9 +98,7 @@ impl Default for Window {
             shrunk_at: Instant::default(),
         }
     }
-}
 
-impl Window {
     /// Whether one more batch may be sent while `batches` are in flight.
     pub(crate) fn has_room(&self, batches: usize) -> bool {
         batches < self.batches as usize
@@ -152,13 +160,16 @@ impl Window {
                 self.in_time = 0;
             }
         }
-        self.base_rtt += self.base_rtt / AGING;
+        let highest = self.min_rtt.unwrap_or(whole) + self.max_rise;
+        self.base_rtt = highest.min(self.base_rtt + self.base_rtt / AGING);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const TTL: Duration = Duration::from_secs(10);
 
     /// Models a server that answers one batch after the other, each in `each`,
     /// while there is always more to send. Returns how long the last of
@@ -181,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_quick_server_gets_all_at_once() {
-        let mut window = Window::default();
+        let mut window = Window::new(TTL);
         last_took(
             &mut window,
             Instant::default(),
@@ -196,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_slow_server_gets_little_and_a_quick_one_much_again() {
-        let mut window = Window::default();
+        let mut window = Window::new(TTL);
         let start = Instant::default();
         last_took(&mut window, start, Duration::from_micros(100), 50);
         let slow = Duration::from_millis(15);
@@ -210,8 +221,19 @@ mod tests {
     }
 
     #[test]
+    fn a_lasting_overload_queues_for_only_a_fraction_of_the_ttl() {
+        let each = Duration::from_millis(200);
+        for batches in [100, 1_000, 10_000] {
+            let (mut window, start) = (Window::new(TTL), Instant::default());
+            window.answered(RoundTrip::new(start), start + Duration::from_millis(4));
+            let took = last_took(&mut window, start + TTL, each, batches);
+            assert!(took <= TTL / 10, "{took:?} after {batches} batches");
+        }
+    }
+
+    #[test]
     fn one_quick_reply_proves_that_a_server_is_nearby() {
-        let (mut window, start) = (Window::default(), Instant::default());
+        let (mut window, start) = (Window::new(TTL), Instant::default());
         let rtt = Duration::from_millis(10);
         window.answered(RoundTrip::new(start), start + rtt);
         assert!(window.distant_rtt().is_some());
@@ -226,7 +248,7 @@ mod tests {
 
     #[test]
     fn one_batch_is_always_allowed() {
-        let mut window = Window::default();
+        let mut window = Window::new(TTL);
         let second = Duration::from_secs(1);
         last_took(&mut window, Instant::default(), second, 30);
         assert!(window.has_room(0));
@@ -234,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_long_round_trip_is_not_slowness() {
-        let mut window = Window::default();
+        let mut window = Window::new(TTL);
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_millis(10 * batch);
             window.answered(RoundTrip::new(sent_at), sent_at + Duration::from_millis(80));
@@ -246,7 +268,7 @@ mod tests {
     #[test]
     fn a_stall_is_not_slowness() {
         let [round_trip, stall] = [80, 500].map(Duration::from_millis);
-        let mut window = Window::default();
+        let mut window = Window::new(TTL);
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_secs(batch);
             let (mut trip, mut now) = (RoundTrip::new(sent_at), sent_at + round_trip);
@@ -269,7 +291,7 @@ mod tests {
 
     #[test]
     fn the_window_reopens_soon_after_the_path_has_become_longer() {
-        let (mut window, mut now) = (Window::default(), Instant::default());
+        let (mut window, mut now) = (Window::new(TTL), Instant::default());
         for rtt in std::iter::once(1).chain([100; 30]) {
             let sent = RoundTrip::new(now);
             now = now + Duration::from_millis(rtt);

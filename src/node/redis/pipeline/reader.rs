@@ -126,6 +126,7 @@ impl<'a> ConnectionReader<'a> {
             status.clone(),
             checks,
             sender.socket(),
+            pipeline.ttl,
         );
         let mut reader = Self {
             pipeline,

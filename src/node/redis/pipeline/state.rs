@@ -43,6 +43,7 @@ use crate::node::redis::codec::command_group::CommandGroup;
 use crate::node::redis::codec::request::{
     Completions, PendingRequest, closed, deliver, forked, overloaded, queue_timeout, withdrawn,
 };
+use crate::node::redis::options::RedisOptions;
 use crate::node::redis::pipeline::attempts::ConnectAttempts;
 use crate::node::redis::pipeline::completion::Completion;
 use crate::node::redis::pipeline::evictions::Evictions;
@@ -70,6 +71,8 @@ pub(crate) struct Pipeline {
     /// pipeline was closed.
     attention: Notify,
     pub(crate) attempts: ConnectAttempts,
+    /// See [`RedisOptions::ttl`].
+    pub(crate) ttl: Duration,
     /// The longest ttl of any lock, in milliseconds. 0 selects the default.
     longest_ttl: AtomicU64,
     pub(crate) member_check: Mutex<MemberCheck>,
@@ -168,13 +171,14 @@ impl Batching for Pipeline {
 }
 
 impl Pipeline {
-    pub(crate) fn new(meter: PipelineMeter, is_literal: bool) -> Self {
+    pub(crate) fn new(meter: PipelineMeter, options: &RedisOptions) -> Self {
         let state = State {
-            queue: Queue::new(is_literal),
+            queue: Queue::new(options.literal),
             ..State::default()
         };
         Self {
             meter,
+            ttl: options.ttl,
             state: Mutex::new(state),
             ..Self::default()
         }

@@ -123,6 +123,7 @@ impl Writer {
         status: NodeStatus,
         checks: Checks,
         socket: Option<Arc<Socket>>,
+        ttl: Duration,
     ) -> Self {
         Self {
             capabilities: dialect.capabilities,
@@ -134,7 +135,7 @@ impl Writer {
             read_clock_at: clock::now() + READ_INTERVAL,
             read_seal_at: clock::now() + SEAL_CHECK_INTERVAL,
             checks,
-            window: Window::default(),
+            window: Window::new(ttl),
             in_flight: InFlight::default(),
             heartbeat: None,
             usual_size: 0.0,
