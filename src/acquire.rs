@@ -562,7 +562,7 @@ impl IntoFuture for Acquire {
     fn into_future(self) -> Acquiring<Guard> {
         let span = self.key.as_ref().ok().and_then(|key| {
             let replicas = || self.leases.nodes().view.replicas(key);
-            events::acquire(&self.leases.executor, 1, Some((key, &replicas)))
+            events::acquire(1, Some((key, &replicas)))
         });
         let origin = self.leases.lifecycle().origin.clone();
         let fence = |guard: &Guard| Some(guard.fence());

@@ -110,8 +110,7 @@ impl Router {
     /// # Errors
     /// Like [`ringlock::Router::check_ready`](crate::Router::check_ready).
     pub fn check_ready(&self) -> Result<(), Error> {
-        let router = self.0.router.clone();
-        self.0.run(async move { router.check_ready().await })?
+        self.0.run(self.0.router.check_ready())?
     }
 
     /// Adds a limit for the semaphores with `prefix` if they have none, and returns their limit.
@@ -119,9 +118,7 @@ impl Router {
     /// # Errors
     /// Like [`ringlock::Router::ensure_permits`](crate::Router::ensure_permits).
     pub fn ensure_permits(&self, prefix: &str, permits: u16) -> Result<u16, Error> {
-        let (router, prefix) = (self.0.router.clone(), prefix.to_owned());
-        self.0
-            .run(async move { router.ensure_permits(&prefix, permits).await })?
+        self.0.run(self.0.router.ensure_permits(prefix, permits))?
     }
 
     /// Enables shared leases, unless the cluster has them already.
@@ -129,9 +126,7 @@ impl Router {
     /// # Errors
     /// Like [`ringlock::Router::ensure_shared_leases`](crate::Router::ensure_shared_leases).
     pub fn ensure_shared_leases(&self) -> Result<(), Error> {
-        let router = self.0.router.clone();
-        self.0
-            .run(async move { router.ensure_shared_leases().await })?
+        self.0.run(self.0.router.ensure_shared_leases())?
     }
 
     fn from_runtime(home: BackgroundRuntime) -> Self {
@@ -250,8 +245,7 @@ impl Router {
     /// Like [`ringlock::Router::inspect`](crate::Router::inspect).
     pub fn inspect(&self, key: impl IntoKey) -> Result<Option<HeldKey>, Error> {
         let key = key.into_key()?;
-        let router = self.0.router.clone();
-        self.0.run(async move { router.inspect(key).await })?
+        self.0.run(self.0.router.inspect(key))?
     }
 
     /// Returns a snapshot of the router's counters and gauges.
@@ -262,8 +256,7 @@ impl Router {
     /// Closes the router, waits up to `timeout` for its holders to finish, and releases every key;
     /// see [`ringlock::Router::graceful_shutdown`](crate::Router::graceful_shutdown).
     pub fn graceful_shutdown(&self, timeout: Duration) -> ShutdownReport {
-        let router = self.0.router.clone();
-        let shutdown = async move { router.graceful_shutdown(timeout).await };
+        let shutdown = self.0.router.graceful_shutdown(timeout);
         self.0.run(shutdown).unwrap_or_default()
     }
 

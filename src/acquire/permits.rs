@@ -372,7 +372,7 @@ impl IntoFuture for AcquirePermit {
         let origin = self.each.leases.lifecycle().origin.clone();
         let span = self.key.as_ref().ok().and_then(|key| {
             let replicas = || self.each.leases.nodes().view.replicas(key);
-            events::acquire(&self.each.leases.executor, 1, Some((key, &replicas)))
+            events::acquire(1, Some((key, &replicas)))
         });
         let fence = |permit: &PermitGuard| Some(permit.fence());
         Acquiring::new(&origin, span, wrapper::run(self), fence)

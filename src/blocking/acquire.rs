@@ -204,7 +204,7 @@ impl<K: IntoKey + Clone + Send + 'static> IntoIterator for AcquireMany<K> {
 
     fn into_iter(self) -> Outcomes<K> {
         Outcomes {
-            outcomes: Some(self.call.outcomes()),
+            outcomes: self.call.outcomes(),
             home: self.home,
         }
     }
@@ -215,8 +215,7 @@ impl<K: IntoKey + Clone + Send + 'static> IntoIterator for AcquireMany<K> {
 /// The acquires make progress only during [`next`](Iterator::next).
 #[must_use = "an acquire does nothing until it is iterated"]
 pub struct Outcomes<K> {
-    /// `None` once the router is closed.
-    outcomes: Option<crate::Outcomes<K>>,
+    outcomes: crate::Outcomes<K>,
     home: Arc<BackgroundRuntime>,
 }
 
@@ -224,10 +223,7 @@ impl<K: Send + 'static> Iterator for Outcomes<K> {
     type Item = (K, Result<Guard, Error>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut outcomes = self.outcomes.take()?;
-        let next = async move { (outcomes.next().await, outcomes) };
-        let (next, outcomes) = self.home.run(next).ok()?;
-        self.outcomes = Some(outcomes);
+        let next = self.home.run(self.outcomes.next()).ok()?;
         next.map(|(key, result)| (key, result.map(|guard| Guard::new(&self.home, guard))))
     }
 }

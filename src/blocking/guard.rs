@@ -15,7 +15,7 @@ use crate::proto::lease::{Fence, Key};
 ///
 /// Dropping the guard releases the lease in the background.
 #[must_use = "dropping a guard releases its lease"]
-pub struct Guard(SharedGuard<crate::Guard>);
+pub struct Guard(Held<crate::Guard>);
 
 /// Leases on several keys, held together. Derefs to the async
 /// [`ringlock::GuardSet`](crate::GuardSet) for the non-blocking methods, such as `fence` and
@@ -23,46 +23,33 @@ pub struct Guard(SharedGuard<crate::Guard>);
 ///
 /// Dropping the set releases all leases in the background.
 #[must_use = "dropping a guard set releases its leases"]
-pub struct GuardSet(SharedGuard<crate::GuardSet>);
+pub struct GuardSet(Held<crate::GuardSet>);
 
-/// An async guard, shared with any call that is running on the background thread.
-pub(super) struct SharedGuard<G> {
+/// An async guard, and the router that runs its calls.
+pub(super) struct Held<G> {
     /// Must be dropped first: dropping the last `home` waits for the release that this starts.
-    pub(super) guard: Arc<G>,
+    pub(super) guard: G,
     pub(super) home: Arc<BackgroundRuntime>,
 }
 
-impl<G> SharedGuard<G> {
+impl<G> Held<G> {
     pub(super) fn new(home: &Arc<BackgroundRuntime>, guard: G) -> Self {
-        Self {
-            guard: Arc::new(guard),
-            home: Arc::clone(home),
-        }
-    }
-
-    pub(super) fn run<T, F>(&self, call: impl FnOnce(Arc<G>) -> F) -> Result<T, Error>
-    where
-        T: Send + 'static,
-        F: Future<Output = T> + Send + 'static,
-    {
-        self.home.run(call(Arc::clone(&self.guard)))
+        let home = Arc::clone(home);
+        Self { guard, home }
     }
 
     /// Runs a call that consumes the guard.
-    pub(super) fn end<T, F>(self, call: impl FnOnce(G) -> F) -> Result<T, Error>
+    pub(super) fn end<T: Send, F>(self, call: impl FnOnce(G) -> F) -> Result<T, Error>
     where
-        T: Send + 'static,
-        F: Future<Output = T> + Send + 'static,
+        F: Future<Output = T> + Send,
     {
-        // Every earlier call dropped its clone of the `Arc` before returning.
-        let guard = Arc::into_inner(self.guard).ok_or(Error::Closed)?;
-        self.home.run(call(guard))
+        self.home.run(call(self.guard))
     }
 }
 
 impl Guard {
     pub(super) fn new(home: &Arc<BackgroundRuntime>, guard: crate::Guard) -> Self {
-        Self(SharedGuard::new(home, guard))
+        Self(Held::new(home, guard))
     }
 
     /// Blocks until the lease ends, and returns the reason; see
@@ -77,7 +64,7 @@ impl Guard {
     /// # Errors
     /// Like [`ringlock::Guard::extend`](crate::Guard::extend).
     pub fn extend(&self) -> Result<(), Error> {
-        self.0.run(|guard| async move { guard.extend().await })?
+        self.0.home.run(self.0.guard.extend())?
     }
 
     /// Extends the lease so that its entries have at least `ttl` left.
@@ -85,8 +72,7 @@ impl Guard {
     /// # Errors
     /// Like [`ringlock::Guard::extend_to`](crate::Guard::extend_to).
     pub fn extend_to(&self, ttl: Duration) -> Result<(), Error> {
-        self.0
-            .run(move |guard| async move { guard.extend_to(ttl).await })?
+        self.0.home.run(self.0.guard.extend_to(ttl))?
     }
 
     /// Downgrades the exclusive lease to a shared (read) lease.
@@ -94,7 +80,7 @@ impl Guard {
     /// # Errors
     /// Like [`ringlock::Guard::downgrade`](crate::Guard::downgrade).
     pub fn downgrade(&self) -> Result<(), Error> {
-        self.0.run(|guard| async move { guard.downgrade().await })?
+        self.0.home.run(self.0.guard.downgrade())?
     }
 
     /// Hands the lease over to another process; see
@@ -128,7 +114,7 @@ impl Guard {
 
 impl GuardSet {
     pub(super) fn new(home: &Arc<BackgroundRuntime>, guards: crate::GuardSet) -> Self {
-        Self(SharedGuard::new(home, guards))
+        Self(Held::new(home, guards))
     }
 
     /// Blocks until one of the leases ends, and returns its key and the reason; see
@@ -145,7 +131,7 @@ impl GuardSet {
     /// # Errors
     /// Like [`ringlock::GuardSet::extend`](crate::GuardSet::extend).
     pub fn extend(&self) -> Result<(), Error> {
-        self.0.run(|guards| async move { guards.extend().await })?
+        self.0.home.run(self.0.guard.extend())?
     }
 
     /// Releases all leases.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::blocking::guard::SharedGuard;
+use crate::blocking::guard::Held;
 use crate::blocking::runtime::BackgroundRuntime;
 use crate::error::{Error, Loss};
 use crate::lease::guard::Released;
@@ -31,7 +31,7 @@ pub struct AcquirePermit {
 ///
 /// Dropping it releases the permit in the background.
 #[must_use = "dropping a permit releases it"]
-pub struct PermitGuard(SharedGuard<crate::PermitGuard>);
+pub struct PermitGuard(Held<crate::PermitGuard>);
 
 impl Permits {
     pub(super) fn new(home: &Arc<BackgroundRuntime>, permits: crate::Permits) -> Self {
@@ -95,7 +95,7 @@ impl AcquirePermit {
     /// Like [`ringlock::AcquirePermit`](crate::AcquirePermit).
     pub fn lock(self) -> Result<PermitGuard, Error> {
         let permit = self.home.run(self.call.into_future())??;
-        Ok(PermitGuard(SharedGuard::new(&self.home, permit)))
+        Ok(PermitGuard(Held::new(&self.home, permit)))
     }
 
     /// Acquires the permit, runs `work` on the calling thread while the permit is renewed, and
@@ -144,7 +144,7 @@ impl PermitGuard {
     /// # Errors
     /// Like [`ringlock::PermitGuard::extend`](crate::PermitGuard::extend).
     pub fn extend(&self) -> Result<(), Error> {
-        self.0.run(|permit| async move { permit.extend().await })?
+        self.0.home.run(self.0.guard.extend())?
     }
 
     /// Releases the permit.

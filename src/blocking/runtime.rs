@@ -1,11 +1,12 @@
-//! Runs the calls of a blocking router on the thread of its background tasks.
+//! Runs the calls of a blocking router on their callers' threads.
+//!
+//! The timers of a call use the router's thread, so the caller may belong to any runtime, or to none.
 
-use std::fmt;
-use std::sync::mpsc;
+use std::{fmt, thread};
 
-use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::coop;
 
 use crate::error::Error;
 use crate::router::connector::Connector;
@@ -14,7 +15,7 @@ use crate::runtime::executor::Executor;
 use crate::runtime::helper;
 use crate::telemetry::handles;
 
-/// An async router and the executor of its calls.
+/// An async router and the executor of its background tasks.
 pub(super) struct BackgroundRuntime {
     pub(super) router: Router,
     executor: Executor,
@@ -24,7 +25,12 @@ impl BackgroundRuntime {
     /// Creates a router that has connected.
     pub(super) fn connect(builder: RouterBuilder) -> Result<Self, Error> {
         let (connector, router, executor) = create(builder)?;
-        run_on(&executor, connector.connect_in_task())??;
+        let (sender, connected) = oneshot::channel();
+        let connect = async {
+            executor.spawn(async { _ = sender.send(connector.connect_in_task().await) });
+            connected.await.unwrap_or(Err(Error::Closed))
+        };
+        block_on(&executor, connect)??;
         Ok(Self { router, executor })
     }
 
@@ -35,67 +41,54 @@ impl BackgroundRuntime {
         Ok(Self { router, executor })
     }
 
-    /// Runs `work` on the thread, and waits for its output.
-    ///
-    /// The calling thread only waits on a channel and runs no part of `work`, so it may belong to
-    /// any runtime.
-    pub(super) fn run<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, Error> {
-        // A forked child has no copy of the thread.
+    /// Runs `work` to completion.
+    pub(super) fn run<T: Send>(&self, work: impl Future<Output = T> + Send) -> Result<T, Error> {
+        // A forked child has no copy of the router's thread.
         self.router.check_origin()?;
-        run_on(&self.executor, work)
+        block_on(&self.executor, work)
     }
 }
 
 fn create(builder: RouterBuilder) -> Result<(Connector, Router, Executor), Error> {
-    // With the calls and the connections on one thread, a reply wakes only the caller.
     let executor = Executor::on_one_thread()?;
     let (connector, router) = builder.for_executor(executor.clone())?;
     Ok((connector, router, executor))
 }
 
-fn run_on<T: Send + 'static>(
+fn block_on<T: Send>(
     executor: &Executor,
-    work: impl Future<Output = T> + Send + 'static,
+    work: impl Future<Output = T> + Send,
 ) -> Result<T, Error> {
-    let (sender, mut receiver) = oneshot::channel();
-    run_boxed(
-        executor,
-        Box::pin(async move {
-            let _ = sender.send(work.await);
-        }),
-    )?;
-    receiver.try_recv().map_err(|_| Error::Closed)
+    let run = || {
+        let _entered = executor.runtime().enter();
+        // The task of an async caller cannot yield here, so its budget must not apply.
+        pollster::block_on(coop::unconstrained(work))
+    };
+    let output = match Handle::try_current() {
+        // A call from a custom node would wait for its own thread.
+        Ok(runtime) if runtime.id() == executor.runtime().id() => return Err(Error::Closed),
+        // A thread that is ending can no longer enter a runtime.
+        Err(error) if error.is_thread_local_destroyed() => on_new_thread(run)?,
+        _ => run(),
+    };
+    handles::report_after_call();
+    Ok(output)
 }
 
-/// Not generic, because a blocking channel takes much code for each type.
-#[expect(clippy::disallowed_methods, reason = "runs on its caller")]
-fn run_boxed(executor: &Executor, mut work: BoxFuture<'static, ()>) -> Result<(), Error> {
-    // A call from a custom node would wait for its own thread.
-    if Handle::try_current().is_ok_and(|runtime| runtime.id() == executor.runtime().id()) {
-        return Err(Error::Closed);
-    }
-    let (sender, receiver) = mpsc::sync_channel(1);
-    executor.spawn(async move {
-        work.as_mut().await;
-        // The future is dropped before the caller wakes, so that the caller finds the future's
-        // references to a guard gone.
-        drop(work);
-        let _ = sender.send(());
-    });
-    let ended = receiver.recv();
-    handles::report_after_call();
-    ended.map_err(|_| Error::Closed)
+#[cold]
+fn on_new_thread<T: Send>(run: impl FnOnce() -> T + Send) -> Result<T, Error> {
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().spawn_scoped(scope, run);
+        let thread = thread.map_err(|error| Error::Thread(error.into()))?;
+        thread.join().map_err(|_| Error::Closed)
+    })
 }
 
 impl Drop for BackgroundRuntime {
     fn drop(&mut self) {
-        let router = self.router.clone();
-        let _ = self.run(async move {
-            router.finish_first_steps().await;
-            router.drained().await
+        let _ = self.run(async {
+            self.router.finish_first_steps().await;
+            self.router.drained().await
         });
         // Without a runtime, this is the last step before the exit.
         if self.router.check_origin().is_ok() && !helper::must_not_block() {
@@ -116,14 +109,13 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread")]
+    #[tokio::test]
     async fn a_call_on_the_routers_own_thread_does_not_wait_for_itself() {
         let builder = RouterBuilder::in_memory(1).unwrap();
         let home = Arc::new(BackgroundRuntime::connect(builder).unwrap());
-        let (own, other) = (Arc::clone(&home), Executor::on_current_runtime().unwrap());
-        let nested = home.run(async move { (own.run(async {}), run_on(&other, async {})) });
-        let (own, others) = nested.unwrap();
-        assert!(matches!(own, Err(Error::Closed)), "{own:?}");
-        others.unwrap();
+        let (own, (sender, nested)) = (Arc::clone(&home), oneshot::channel());
+        (home.executor).spawn(async move { _ = sender.send(own.run(async {})) });
+        let nested = nested.await.unwrap();
+        assert!(matches!(nested, Err(Error::Closed)), "{nested:?}");
     }
 }

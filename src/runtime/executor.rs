@@ -77,7 +77,9 @@ impl Executor {
     #[inline]
     pub(crate) fn flush_at_exit(&self, is_last_guard: impl FnOnce() -> bool) {
         if matches!(self.host, Host::Pool(_) | Host::Thread(_)) && !helper::must_not_block() {
-            self.application.exit_work.flush_at_shutdown(is_last_guard);
+            self.application
+                .exit_work
+                .flush_at_shutdown(self.runtime(), is_last_guard);
         }
     }
 
@@ -98,11 +100,6 @@ impl Executor {
     /// Returns the runtime of the tasks, if the application can block it.
     pub(crate) fn blockable_runtime(&self) -> Option<Id> {
         matches!(self.host, Host::Application(_) | Host::Borrowed(..)).then(|| self.runtime().id())
-    }
-
-    /// Returns true if a call that is created now will run on one of ringlock's threads.
-    pub(crate) fn queues_spans(&self) -> bool {
-        matches!(self.host, Host::Thread(_)) || helper::must_not_block()
     }
 
     pub(crate) fn runtime(&self) -> &Handle {

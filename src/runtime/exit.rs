@@ -66,11 +66,12 @@ impl ExitWork {
     ///
     /// The shutdown drops the other tasks in any order, so their guards may come here after that wait.
     /// Only the last guard waits again, so that their releases share round trips.
-    pub(super) fn flush_at_shutdown(&self, is_last_guard: impl FnOnce() -> bool) {
+    pub(super) fn flush_at_shutdown(&self, own: &Handle, is_last_guard: impl FnOnce() -> bool) {
         if self.is_awaited.load(SeqCst) {
             return;
         }
-        let Ok(handle) = Handle::try_current() else {
+        // A blocking call enters the router's `own` runtime.
+        let Some(handle) = Handle::try_current().ok().filter(|it| it.id() != own.id()) else {
             return;
         };
         let work = Awaited {

@@ -15,7 +15,6 @@ use crate::proto::membership::view::View;
 use crate::proto::node::message::NodeError;
 use crate::proto::node::message::ViewId;
 use crate::proto::redact::redact;
-use crate::runtime::executor::Executor;
 use crate::runtime::{helper, log_queue};
 use crate::telemetry::emit::{emit, site};
 use crate::telemetry::metrics::Outcome;
@@ -424,7 +423,7 @@ pub(crate) fn forced(abandoned: &impl fmt::Debug) {
 type Single<'a> = (&'a Key, &'a dyn Fn() -> usize);
 
 /// The span of a call, if it is enabled and there is room for the updates that it will queue.
-pub(crate) fn acquire(on: &Executor, keys: usize, single: Option<Single<'_>>) -> Option<CallSpan> {
+pub(crate) fn acquire(keys: usize, single: Option<Single<'_>>) -> Option<CallSpan> {
     let site = site!(DEBUG, ACQUIRE, SPAN);
     let is_enabled = Level::DEBUG <= LevelFilter::current()
         && if helper::must_not_block() {
@@ -432,7 +431,7 @@ pub(crate) fn acquire(on: &Executor, keys: usize, single: Option<Single<'_>>) ->
         } else {
             enabled!(target: ACQUIRE, Level::DEBUG)
         };
-    if !is_enabled || on.queues_spans() && !log_queue::has_room_for_span() {
+    if !is_enabled || helper::must_not_block() && !log_queue::has_room_for_span() {
         return None;
     }
     let key = single.map(|(key, _)| field::display(key.clone()));

@@ -259,7 +259,7 @@ impl IntoFuture for AcquireAll {
         let keys = self.keys.as_ref().map_or(0, Vec::len);
         Acquiring::new(
             &origin,
-            events::acquire(&self.each.leases.executor, keys, None),
+            events::acquire(keys, None),
             wrapper::run(self),
             |_| None,
         )

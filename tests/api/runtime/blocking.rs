@@ -1,10 +1,12 @@
 //! Blocking calls: from plain threads, from blocking threads of a runtime, and in async
 //! tasks.
 
+use std::cell::RefCell;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc;
 use std::time::Duration;
 
-use ringlock::blocking::Router;
+use ringlock::blocking::{Guard, Router};
 use ringlock::{Error, Loss, Released, WithError};
 use ringlock_test_support::{ARMS, Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT};
 
@@ -169,4 +171,27 @@ async fn in_an_async_task_a_call_blocks_and_ends() {
     let error = waiting.lock().unwrap_err();
     assert!(error.is_contention(), "{error}");
     drop((held, router));
+}
+
+/// The destructor is registered before the first call, so it runs after those of tokio.
+#[test]
+fn a_thread_that_is_ending_may_call() {
+    struct Releases(Option<(Guard, mpsc::Sender<Result<Released, Error>>)>);
+
+    impl Drop for Releases {
+        fn drop(&mut self) {
+            let (guard, result) = self.0.take().unwrap();
+            result.send(guard.release()).unwrap();
+        }
+    }
+
+    thread_local!(static HELD: RefCell<Releases> = const { RefCell::new(Releases(None)) });
+
+    let cluster = Cluster::start(Arm::Redis, 3);
+    let (router, (sender, released)) = (connect(&cluster), mpsc::channel());
+    std::thread::spawn(move || {
+        HELD.with_borrow_mut(|it| it.0 = Some((router.acquire(KEY).lock().unwrap(), sender)));
+    });
+    let released = released.recv_timeout(TEST_TIMEOUT).unwrap();
+    assert_eq!(released.unwrap(), Released::InTime);
 }

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metrics::{Key, KeyName, Metadata, SharedString, Unit};
 use metrics_exporter_prometheus::PrometheusHandle;
-use ringlock::{Change, Error, Init, Loss, MemoryNode, NodeConfig, Router, RouterBuilder};
+use ringlock::{Error, Init, Loss, MemoryNode, Router, RouterBuilder};
 
 use ringlock_test_support::{
-    BRIEF_TTL, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, is_waiting, ms, name, until_ok,
+    BRIEF_TTL, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, is_waiting, ms, name,
 };
 
 /// What the recorders have recorded so far.
