@@ -99,7 +99,7 @@ impl ExitWork {
             }
         });
         handle.spawn(async move {
-            worker::mark();
+            worker::mark().await;
             while work.list.changed().await.is_ok() {}
         });
     }

@@ -4,12 +4,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::task::Poll;
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use ringlock::{Change, Guard, Init, Loss, NodeConfig, Password, Router, blocking};
+use ringlock::{
+    Acquiring, Change, Error, Guard, Init, Loss, NodeConfig, Password, Router, blocking,
+};
 use ringlock_test_support::{
     ARMS, Arm, BRIEF_TTL, Cluster, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, ms, wait_until,
 };
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinHandle;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 /// Returns both flavors of runtime, each with one worker and one blocking thread.
@@ -191,6 +196,17 @@ fn calls_in_block_on_need_no_worker() {
 /// there one by one fall ever further behind.
 #[test]
 fn a_busy_runtime_resumes_a_batch_of_callers_together() {
+    resumes_together(|call| tokio::spawn(call));
+}
+
+#[test]
+fn a_busy_runtime_resumes_a_batch_of_streams_together() {
+    resumes_together(|call| {
+        tokio::spawn(async { FuturesUnordered::from_iter([call]).next().await.unwrap() })
+    });
+}
+
+fn resumes_together(spawn: fn(Acquiring<Guard>) -> JoinHandle<Result<Guard, Error>>) {
     const CALLS: u64 = 200;
     let (cluster, [runtime, _]) = (Cluster::start(Arm::Redis, 1), smallest_runtimes());
     runtime.block_on(async {
@@ -203,12 +219,39 @@ fn a_busy_runtime_resumes_a_batch_of_callers_together() {
             context.waker().wake_by_ref();
             Poll::<()>::Pending
         }));
-        let calls = (0..CALLS).map(|key| tokio::spawn(router.acquire(key).into_future()));
+        let calls = (0..CALLS).map(|key| spawn(router.acquire(key).into_future()));
         let guards = futures_util::future::try_join_all(calls).await.unwrap();
         assert!(guards.iter().all(Result::is_ok));
         let polls = polls.load(Ordering::Relaxed);
         assert!(polls < 10 * CALLS, "{polls}");
     });
+}
+
+/// A stream that has been polled before may be the last one to call, or another task may have run since.
+#[tokio::test]
+async fn a_stream_in_another_executor_needs_no_worker() {
+    let server = Arc::new(RedisServer::start());
+    let builder = Router::builder().node("a", server.url()).init(Init::Now);
+    let router = builder.connect().await.unwrap();
+    for has_yielded in [false, true] {
+        let (router, server) = (router.clone(), Arc::clone(&server));
+        let task = tokio::spawn(async move {
+            let start = |keys: std::ops::Range<u64>| {
+                let call = |key| router.acquire(format!("{has_yielded}/{key}")).into_future();
+                keys.map(call).collect::<FuturesUnordered<_>>()
+            };
+            server.freeze();
+            let (mut calls, mut other) = (start(0..8), start(8..9));
+            assert!(calls.next().now_or_never().is_none());
+            if has_yielded {
+                let poll = async move { other.next().now_or_never().is_none() };
+                assert!(tokio::spawn(poll).await.unwrap());
+            }
+            server.thaw();
+            pollster::block_on(calls.all(async |guard| guard.is_ok()))
+        });
+        assert!(task.await.unwrap());
+    }
 }
 
 #[test]

@@ -142,7 +142,7 @@ impl<'a> ConnectionReader<'a> {
             in_flight: VecDeque::new(),
             inbox: Inbox::default(),
             answers: Completions::new(),
-            relay: Relay::new().await,
+            relay: Relay::new(),
         };
         // B13: a push during the handshake makes the handshake's INFO stale.
         if is_unverified {
