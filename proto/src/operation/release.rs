@@ -48,7 +48,8 @@ pub struct ReleaseVotes {
     /// The subset of `failed` that is connected and has not yet replied to a retry.
     late: VoterSet,
     is_taken: bool,
-    refusals: Vec<(NodeIndex, Refusal)>,
+    /// Not a vector, because every lease has room for this.
+    refusals: Box<[(NodeIndex, Refusal)]>,
 }
 
 impl ReleaseVotes {
@@ -73,7 +74,8 @@ impl ReleaseVotes {
             }
             other => {
                 self.failed = self.failed.with(voter);
-                self.refusals.push((from, Refusal::from_answer(other)));
+                let refusal = [(from, Refusal::from_answer(other))];
+                self.refusals = [&self.refusals[..], &refusal].concat().into();
             }
         }
     }
@@ -103,7 +105,7 @@ impl ReleaseVotes {
             Some(ReleaseOutcome::Released)
         } else {
             let unknown = || ReleaseOutcome::Unknown {
-                refusals: self.refusals.clone(),
+                refusals: self.refusals.to_vec(),
             };
             self.are_complete(placement).then(unknown)
         }
