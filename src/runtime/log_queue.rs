@@ -67,10 +67,6 @@ impl Drop for Written {
     }
 }
 
-pub(crate) fn has_room_for_span() -> bool {
-    QUEUE.get().0.lock().bytes < DEBUG_LIMIT
-}
-
 /// Counts an event for which there was no room. Returns true for the first since [`take_dropped`].
 pub(crate) fn count_dropped() -> bool {
     let shared = QUEUE.get();

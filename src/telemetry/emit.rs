@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::NoSubscriber;
-use tracing::{Dispatch, Level, Metadata, dispatcher};
+use tracing::{Dispatch, Level, Metadata, Span, dispatcher};
 use tracing_core::callsite::{Callsite, DefaultCallsite};
 
 use crate::runtime::{helper, log_queue};
@@ -99,7 +99,8 @@ impl Site {
         let span = span::current();
         let job = move || {
             self.register();
-            span.in_scope(emit);
+            let _entered = span.as_deref().map(Span::enter);
+            emit();
         };
         let limit = match *self.callsite.metadata().level() {
             Level::ERROR => log_queue::ERROR_LIMIT,

@@ -422,36 +422,26 @@ pub(crate) fn forced(abandoned: &impl fmt::Debug) {
 /// A call's only key, and its number of replicas.
 type Single<'a> = (&'a Key, &'a dyn Fn() -> usize);
 
-/// The span of a call, if it is enabled and there is room for the updates that it will queue.
+/// The span of a call, if it is enabled. A call on one of ringlock's threads has none.
 pub(crate) fn acquire(keys: usize, single: Option<Single<'_>>) -> Option<CallSpan> {
-    let site = site!(DEBUG, ACQUIRE, SPAN);
-    let is_enabled = Level::DEBUG <= LevelFilter::current()
-        && if helper::must_not_block() {
-            site.may_be_wanted()
-        } else {
-            enabled!(target: ACQUIRE, Level::DEBUG)
-        };
-    if !is_enabled || helper::must_not_block() && !log_queue::has_room_for_span() {
+    if helper::must_not_block() || !enabled!(target: ACQUIRE, Level::DEBUG) {
         return None;
     }
-    let key = single.map(|(key, _)| field::display(key.clone()));
+    let key = single.map(|(key, _)| field::display(key));
     let mode = single.map(|(_, replicas)| match replicas() {
         1 => "sharded",
         _ => "quorum",
     });
-    Some(CallSpan::new(move || {
-        site.register();
-        tracing::debug_span!(
-            target: ACQUIRE,
-            "acquire",
-            keys,
-            key,
-            mode,
-            attempts = field::Empty,
-            outcome = field::Empty,
-            fence = field::Empty,
-        )
-    }))
+    Some(CallSpan::new(tracing::debug_span!(
+        target: ACQUIRE,
+        "acquire",
+        keys,
+        key,
+        mode,
+        attempts = field::Empty,
+        outcome = field::Empty,
+        fence = field::Empty,
+    )))
 }
 
 /// Executes `call` in its span, and records its result there.
@@ -465,21 +455,23 @@ pub(crate) async fn traced<T>(
         span.record("outcome", outcome.label());
     });
     let (span, outcome) = &mut *ending;
-    let result = span.clone().run(call).await;
+    let result = span::run(span, call).await;
     *outcome = match &result {
         Ok(_) => Outcome::Granted,
         Err(error) => Outcome::from_error(error),
     };
     if let Some(fence) = result.as_ref().ok().and_then(fence) {
-        span.clone().record("fence", field::display(fence));
+        span.record("fence", field::display(fence));
     }
     result
 }
 
 /// Records in the call's span how many attempts it made.
 pub(crate) fn attempts(made: u32) {
-    if Level::DEBUG <= LevelFilter::current() {
-        span::current().record("attempts", made);
+    if Level::DEBUG <= LevelFilter::current()
+        && let Some(span) = span::current()
+    {
+        span.record("attempts", made);
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ringlock::blocking;
+use ringlock::{MemoryNode, Router, blocking};
 use ringlock_test_support::log::log_to;
 use ringlock_test_support::{TEST_TIMEOUT, ms, wait_until};
 use tracing::Level;
@@ -30,13 +30,14 @@ fn await_begin_of_event() {
     }
 }
 
-/// Installs a log that writes nothing until the returned sender is dropped.
+/// Installs a log that writes nothing for other threads until the returned sender is dropped.
 fn stuck_log(level: Level) -> (mpsc::Sender<()>, mpsc::Receiver<String>) {
     let ((resume, resumed), (sender, lines)) = (mpsc::channel(), mpsc::channel());
-    let resumed = Mutex::new(resumed);
+    let (resumed, own) = (Mutex::new(resumed), std::thread::current().id());
     let log = log_to(level, move |line| {
-        BEGUN.fetch_add(1, SeqCst);
-        let _ = (resumed.lock().recv(), sender.send(line));
+        if std::thread::current().id() != own {
+            let _ = (resumed.lock().recv(), sender.send(line));
+        }
     });
     set_global_default(log).unwrap();
     (resume, lines)
@@ -94,20 +95,26 @@ fn no_exit_waits_for_a_log_that_is_known_to_be_stuck(stage: &Stage) {
 }
 
 fn a_stuck_log_keeps_few_events_and_reports_the_gap(_: &Stage) {
-    const LOCKS: usize = 10_000;
+    const FAILURES: usize = 10_000;
     let (resume, lines) = stuck_log(Level::DEBUG);
-    let router = blocking::Router::in_memory(1).unwrap();
-    for _ in 0..LOCKS {
-        router.acquire("job").with(|_| ()).unwrap();
-    }
+    let node = MemoryNode::new("a");
+    let failing = blocking::Router::build(Router::builder().memory_node(node.clone())).unwrap();
+    let hold = |key| failing.acquire(key).keep_alive_every(ms(1_000)).lock();
+    let _guards: Vec<_> = (0..FAILURES as u64 / 4).map(hold).collect();
+    node.stop();
+    wait_until(4 * TEST_TIMEOUT, "the renewals fail", || {
+        failing.stats().extend_failures >= FAILURES as u64
+    });
+    node.start();
     // The queue is full of debug events, and still has room for a warning.
+    let router = blocking::Router::in_memory(1).unwrap();
     let brief = router.acquire("brief").keep_alive().max_hold(ms(1_000));
     let _guard = brief.lock().unwrap();
     wait_until(TEST_TIMEOUT, "it is lost", || router.stats().lost > 0);
     drop(resume);
     let written = std::iter::repeat_with(|| lines.recv_timeout(TEST_TIMEOUT).unwrap());
     let earlier: Vec<_> = written.take_while(|it| it != "lost brief").collect();
-    let count = |line| earlier.iter().filter(|it| *it == line).count();
-    assert!((500..LOCKS / 2).contains(&count("granted job")));
+    let count = |event| earlier.iter().filter(|it| it.starts_with(event)).count();
+    assert!((500..FAILURES * 3 / 4).contains(&count("extend_failed")));
     assert_eq!(count("dropped"), 1);
 }

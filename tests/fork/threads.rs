@@ -153,7 +153,6 @@ impl<S: tracing::Subscriber> Layer<S> for Hooks {
     }
 }
 
-/// The calls of a blocking router run on those threads entirely.
 fn ringlocks_threads_call_no_hook_of_a_subscriber(stage: &Stage) {
     let hooks = Hooks::default();
     set_global_default(tracing_subscriber::registry().with(hooks.clone()).into()).unwrap();
