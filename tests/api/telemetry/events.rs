@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 use ringlock::{Init, MemoryNode, Router, RouterBuilder};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 use tracing_core::span::Current;
 
-use ringlock_test_support::{Arm, BRIEF_TTL, RedisServer, TEST_TIMEOUT, ms, name};
+use ringlock_test_support::{Arm, BRIEF_TTL, RedisServer, TEST_TIMEOUT, ms, name, wait_until};
 
 use crate::kinds::alike::for_each_kind;
 
@@ -164,8 +164,14 @@ fn reported(scene: impl AsyncFnOnce(&Listener)) -> Listener {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build().unwrap();
     ringlock_test_support::share_callsites();
-    tracing::subscriber::with_default(listener.clone(), || runtime.block_on(scene(&listener)));
+    let dispatch = Dispatch::new(listener.clone());
+    tracing::dispatcher::with_default(&dispatch, || runtime.block_on(scene(&listener)));
+    let subscriber = { dispatch }.downgrade();
     drop(runtime);
+    // Each of the routers' tasks and queued events has a handle.
+    wait_until(TEST_TIMEOUT, "all events are written", || {
+        subscriber.upgrade().is_none()
+    });
     let documented = documented();
     for reported in listener
         .reported
@@ -292,41 +298,33 @@ fn a_lease_is_reported_from_its_grant_to_its_end() {
 }
 
 #[test]
-fn nothing_is_reported_at_info_while_nothing_happens() {
-    let listener = reported(async |listener| {
-        let nodes: Vec<MemoryNode> = (0..3).map(|index| MemoryNode::new(name(index))).collect();
-        let builder = in_memory(&nodes, 3).ttl(TEST_TIMEOUT);
-        let router = builder.connect().await.unwrap();
-        listener.reported.lock().unwrap().clear();
-        for _ in 0..100 {
-            router
-                .acquire("k")
-                .keep_alive()
-                .await
-                .unwrap()
-                .release()
-                .await
-                .unwrap();
-        }
-        router
-            .acquire_all(["k", "l"])
-            .await
-            .unwrap()
-            .release()
-            .await
-            .unwrap();
-        router.shutdown().await;
-    });
-    let all = listener.reported.lock().unwrap();
-    assert!(all.len() > 100);
-    let loud: Vec<_> = all
-        .iter()
-        .filter(|reported| reported.level <= Level::INFO)
-        .collect();
-    assert!(loud.is_empty(), "{loud:?}");
-    let spans = all.iter().filter(|reported| reported.is_span);
-    let many = spans.filter(|span| span.fields["keys"] == "2").count();
-    assert_eq!(many, 1);
+fn locks_are_not_reported_at_info() {
+    let with_locks = |locks| {
+        reported(async |_| {
+            let nodes: Vec<_> = (0..3).map(|index| MemoryNode::new(name(index))).collect();
+            let builder = in_memory(&nodes, 3).ttl(TEST_TIMEOUT);
+            let router = builder.connect().await.unwrap();
+            for _ in 0..locks {
+                let guard = router.acquire("k").keep_alive().await.unwrap();
+                guard.release().await.unwrap();
+                let set = router.acquire_all(["k", "l"]).await.unwrap();
+                set.release().await.unwrap();
+            }
+            router.shutdown().await;
+        })
+    };
+    let loud = |listener: &Listener| {
+        let all = listener.reported.lock().unwrap();
+        let loud = all.iter().filter(|it| it.level <= Level::INFO);
+        let mut events: Vec<_> = loud.map(|it| it.fields["event"].clone()).collect();
+        events.sort();
+        events
+    };
+    let (idle, busy) = (with_locks(0), with_locks(100));
+    assert_eq!(loud(&busy), loud(&idle));
+    let spans = busy.spans();
+    let sets = spans.iter().filter(|span| span.fields["keys"] == "2");
+    assert_eq!((spans.len(), sets.count()), (200, 100));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use ringlock_test_support::{MARGIN, RedisServer, ms};
+use ringlock_test_support::{MARGIN, RedisServer, TEST_TIMEOUT, ms, wait_until};
 
 /// Needs escaping in a URL, so that the two forms differ.
 const SECRET: &str = "Zx9/s3cr@t Qk7";
@@ -160,12 +160,10 @@ async fn in_logs_errors_and_what_is_stored() {
     failures(&unix, second).await;
     syntax_errors();
     panics(router).await;
-    let log = log.0.lock();
-    is_clean("the log", &log);
-    assert!(
-        log.contains("cannot connect"),
-        "it has been captured: {log}"
-    );
+    wait_until(TEST_TIMEOUT, "the log is captured", || {
+        log.0.lock().contains("cannot connect")
+    });
+    is_clean("the log", &log.0.lock());
 }
 
 /// Makes a plan and applies it.
