@@ -14,7 +14,7 @@ use crate::telemetry::span;
 /// Like `tracing::event!`, with the level and the target first.
 macro_rules! emit {
     ($level:ident, $target:ident, $($fields:tt)+) => {{
-        let site = $crate::telemetry::emit::site!($level, $target, EVENT);
+        let site = $crate::telemetry::emit::site!($level, $target);
         if !$crate::runtime::helper::must_not_block() {
             tracing::event!(target: $target, tracing::Level::$level, $($fields)+)
         } else if site.may_be_wanted() {
@@ -42,9 +42,9 @@ macro_rules! emit {
     }};
 }
 
-/// Declares a [`Site`] for an `EVENT` or a `SPAN`.
+/// Declares a [`Site`] for an event.
 macro_rules! site {
-    ($level:ident, $target:ident, $kind:ident) => {{
+    ($level:ident, $target:ident) => {{
         use $crate::telemetry::emit::Site;
         static SITE: Site = Site::new(&METADATA);
         static METADATA: tracing::Metadata<'_> = tracing_core::metadata! {
@@ -53,7 +53,7 @@ macro_rules! site {
             level: tracing::Level::$level,
             fields: &["event", "key", "node", "message"],
             callsite: &SITE.callsite,
-            kind: tracing::metadata::Kind::$kind.hint(),
+            kind: tracing::metadata::Kind::EVENT.hint(),
         };
         &SITE
     }};
@@ -89,7 +89,7 @@ impl Site {
             || log::max_level() >= log::Level::Debug && has_no_subscriber()
     }
 
-    pub(super) fn register(&'static self) {
+    fn register(&'static self) {
         self.callsite.interest();
         self.is_registered.store(true, Ordering::Release);
     }

@@ -16,7 +16,7 @@ use crate::proto::node::message::NodeError;
 use crate::proto::node::message::ViewId;
 use crate::proto::redact::redact;
 use crate::runtime::{helper, log_queue};
-use crate::telemetry::emit::{emit, site};
+use crate::telemetry::emit::emit;
 use crate::telemetry::metrics::Outcome;
 use crate::telemetry::notice::notice;
 use crate::telemetry::span::{self, CallSpan};
