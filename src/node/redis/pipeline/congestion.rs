@@ -142,10 +142,13 @@ impl Window {
             .max(self.base_rtt);
         self.expected = (self.expected * 3 + whole) / 4;
         self.server_latency = (self.server_latency * 3 + took) / 4;
-        if round_trip.sent_at < self.shrunk_at {
+        let is_slow = |base_rtt| took > SLOW_RTT_FACTOR * base_rtt + JITTER_MARGIN;
+        let highest = self.min_rtt.unwrap_or(whole) + self.max_rise;
+        // A queue beyond the bound leaves no time to await the effect of each step.
+        if round_trip.sent_at < self.shrunk_at && !is_slow(highest) {
             return;
         }
-        if took > SLOW_RTT_FACTOR * self.base_rtt + JITTER_MARGIN {
+        if is_slow(self.base_rtt) {
             // A lone batch has queued behind nothing, so the path itself has become slower.
             if self.batches == 1 {
                 self.base_rtt = took / SLOW_RTT_FACTOR;
@@ -160,7 +163,6 @@ impl Window {
                 self.in_time = 0;
             }
         }
-        let highest = self.min_rtt.unwrap_or(whole) + self.max_rise;
         self.base_rtt = highest.min(self.base_rtt + self.base_rtt / AGING);
     }
 }
