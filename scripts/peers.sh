@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs lock libraries of other languages below target/peers, once, for
-# `cargo bench --bench modes -- --foreign`: redis-py by pip and, where node is
+# the scenes `restarts` and `limits`: redis-py by pip and, where node is
 # installed, node-redlock and redis-semaphore by npm.
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -6,17 +6,16 @@ use std::sync::Arc;
 use distributed_lock_core::error::LockError;
 use distributed_lock_core::traits::{DistributedLock, LockHandle, LockProvider};
 use distributed_lock_redis::{RedisLockHandle, RedisLockProvider};
-use fred_9::prelude::{ClientLike, ConnectionConfig, RedisClient, RedisConfig};
+use fred::prelude::{ClientLike, ConnectionConfig, RedisClient, RedisConfig};
 use ringlock_bench::Fault;
 
 use ringlock_bench::contenders::retrying::{Busy, Retrying};
 use ringlock_bench::keys::KeySpace;
 use ringlock_bench::load::{Locker, ReleaseOutcome};
-use ringlock_bench::peers::{ConnectFuture, Kind, Peer, Site};
+use ringlock_bench::peers::{ConnectFuture, Peer, Site};
 
 pub(crate) const PEER: Peer = Peer {
     name: "distributed-lock",
-    kind: Kind::Library,
     renews: true,
     make,
 };

@@ -1,20 +1,17 @@
 //! Sharded and quorum mode, compared with each other and with peers.
 //!
 //! ```sh
-//! cargo bench --bench modes               # everything, about an hour
+//! cargo bench --bench modes               # every scene
 //! cargo bench --bench modes -- --quick    # about five minutes
 //! cargo bench --bench modes -- --help
 //! ```
 //!
-//! The program `ringlock-bench` runs the same without the crates
-//! `distributed-lock-redis` and `fred`.
+//! The program `ringlock-bench` runs the same without the crate `distributed-lock-redis`.
 //! Without `--bench`, as in `cargo test --benches`, every scene runs once and
 //! briefly.
 
 #[path = "distributed_lock.rs"]
 mod distributed_lock_peer;
-#[path = "fred.rs"]
-mod fred_peer;
 
 use std::process::ExitCode;
 
@@ -22,6 +19,5 @@ fn main() -> ExitCode {
     ringlock_bench::run_bench(&[
         ringlock_bench::contenders::rslock::RSLOCK,
         distributed_lock_peer::PEER,
-        fred_peer::PEER,
     ])
 }

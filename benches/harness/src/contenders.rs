@@ -1,12 +1,9 @@
 //! The lock implementations that are measured.
 
 pub mod bare;
-pub(crate) mod ceiling;
 pub(crate) mod fleet;
 pub(crate) mod foreign;
-pub(crate) mod in_process;
 pub(crate) mod in_stream;
-pub(crate) mod one_thread;
 pub(crate) mod ping;
 pub mod retrying;
 pub mod routed;

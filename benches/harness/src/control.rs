@@ -9,8 +9,7 @@ use serde::Serialize;
 use crate::Fault;
 use crate::rounds::Entry;
 
-/// A control gives up after this many pairs without an overlap. TATP has the rarest conflicts:
-/// about one in a thousand pairs.
+/// A control gives up after this many pairs without an overlap.
 const MAX_PAIRS: u64 = 30_000;
 
 /// Bounds a control that completes too few pairs to reach [`MAX_PAIRS`].
@@ -118,8 +117,8 @@ mod tests {
 
     #[test]
     fn one_control_without_overlaps_fails_the_run() {
-        assert!(check(&[control("upserts", 1)]).is_ok());
-        let controls = [control("upserts", 1), control("restarts", 0)];
+        assert!(check(&[control("overview", 1)]).is_ok());
+        let controls = [control("overview", 1), control("restarts", 0)];
         let error = check(&controls).unwrap_err().to_string();
         assert!(error.starts_with("restarts, ringlock:"), "{error}");
         assert_eq!(verdict(&controls), error);
@@ -128,7 +127,7 @@ mod tests {
     #[test]
     fn exclusion_is_claimed_only_for_runs_with_a_control() {
         assert!(!verdict(&[]).contains("overlapped"));
-        let controls = ["upserts", "upserts", "TATP"].map(|scene| control(scene, 3));
+        let controls = ["overview", "overview", "scale"].map(|scene| control(scene, 3));
         assert!(verdict(&controls).starts_with("no two holders overlapped"));
     }
 }

@@ -42,7 +42,6 @@ pub mod statistics;
 mod steady;
 mod waiter_group;
 mod worker;
-mod workloads;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -113,11 +112,6 @@ fn bench(
     std::fs::create_dir_all(&options.out)
         .and_then(|()| tempfile::tempfile_in(&options.out))
         .map_err(unwritable)?;
-    if effort == Effort::Full && options.only.is_empty() {
-        eprintln!(
-            "All benchmarks take about an hour. --quick compares the two modes in five minutes."
-        );
-    }
     let keys = options.keys.unwrap_or(effort.keys());
     let mut stage = Stage::new(config, options.delay, keys, options.hot_share)?;
     if stage.owns_servers() {
@@ -176,7 +170,6 @@ async fn play(
         workload,
         plan,
         tasks: options.tasks(effort),
-        rates: options.rates(effort),
         hold: options.hold,
         hot_hold: options.hot_hold,
         max_ttl: options.max_ttl,

@@ -78,11 +78,6 @@ impl Sent {
         *self.commands.entry(command).or_default() += 1;
     }
 
-    /// All commands that clients sent.
-    pub(crate) fn commands(&self) -> u64 {
-        self.commands.values().sum()
-    }
-
     /// The commands that try to take a lock.
     pub(crate) fn attempts(&self) -> u64 {
         // A waiter has nothing to release, so each script call is an attempt.
@@ -136,7 +131,7 @@ mod tests {
             "+1700000000.1 [0 127.0.0.1:50000] \"evalsha\" \"abc\"",
             "+1700000000.1 [0 lua] \"GET\" \"k]\"",
         ]);
-        assert_eq!((sent.commands(), sent.requests, sent.attempts()), (1, 1, 1));
+        assert_eq!((sent.requests, sent.attempts()), (1, 1));
     }
 
     #[test]
@@ -148,7 +143,7 @@ mod tests {
             "+1.1 [0 127.0.0.1:5] \"EXEC\"",
             "+1.1 [0 127.0.0.1:5] \"GET\" \"k\"",
         ]);
-        assert_eq!((sent.commands(), sent.requests, sent.attempts()), (5, 3, 1));
+        assert_eq!((sent.requests, sent.attempts()), (3, 1));
     }
 
     #[test]
@@ -159,6 +154,6 @@ mod tests {
             "+1.1 [0 127.0.0.1:5] \"GET\" \"ringlock!id\"",
             "+1.1 [0 127.0.0.1:5] \"GET\" \"k\"",
         ]);
-        assert_eq!((sent.commands(), sent.requests, sent.attempts()), (4, 2, 1));
+        assert_eq!((sent.requests, sent.attempts()), (2, 1));
     }
 }

@@ -40,7 +40,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", conflicts_with = "nodes", help_heading = SERVERS)]
     config: Option<PathBuf>,
 
-    /// Compare only sharded and quorum mode, in about five minutes. All benchmarks take about an hour.
+    /// Compare only sharded and quorum mode, in about five minutes.
     #[arg(long)]
     pub(crate) quick: bool,
 
@@ -59,11 +59,6 @@ pub(crate) struct Options {
     /// Draw keys by Zipf's law with this exponent, from 0 (even) to 5. Without it, each task has its own keys.
     #[arg(long, value_name = "EXPONENT", value_parser = exponent, conflicts_with = "hot_share", help_heading = WORKLOAD)]
     zipf: Option<f64>,
-
-    /// Also measure lock libraries of other languages, each in a process of its own.
-    /// scripts/peers.sh installs them.
-    #[arg(long)]
-    foreign: bool,
 
     /// Run only these benchmarks.
     #[arg(long, value_enum, value_delimiter = ',')]
@@ -173,14 +168,6 @@ impl Options {
         tasks
     }
 
-    pub(crate) fn rates(&self, effort: Effort) -> Vec<f64> {
-        match (self.rates.is_empty(), effort) {
-            (false, _) => self.rates.clone(),
-            (true, Effort::Full) => vec![1000.0, 5000.0, 20_000.0],
-            (true, _) => vec![2000.0],
-        }
-    }
-
     pub(crate) fn scenes(&self) -> Vec<Scene> {
         if !self.only.is_empty() {
             return self.only.clone();
@@ -188,7 +175,6 @@ impl Options {
         let has_servers = self.config.is_some() || !self.nodes.is_empty();
         let is_chosen = |scene: &&Scene| match scene.name {
             "overview" => true,
-            "foreign" => self.foreign,
             // These limit or kill servers.
             "scale" | "loss" if self.quick => !has_servers,
             _ => scene.is_default && !self.quick,

@@ -44,7 +44,6 @@ pub(crate) struct Report {
     pub(crate) hand_offs: Vec<HandOff>,
     pub(crate) timelines: Vec<Timeline>,
     pub(crate) restarts: Vec<Restart>,
-    pub(crate) balance: Vec<Balance>,
     /// Contenders that renew the locks that they hold in the background.
     #[serde(skip)]
     pub(crate) renewing: Vec<&'static str>,
@@ -117,14 +116,6 @@ pub(crate) struct Restart {
     pub(crate) first_failure: Option<String>,
 }
 
-/// A node's share of all grants, and of all weights.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Balance {
-    pub(crate) node: String,
-    pub(crate) granted: f64,
-    pub(crate) weight: f64,
-}
-
 impl Report {
     pub(crate) fn new(machine: Machine, plan: Plan) -> Self {
         Self {
@@ -140,7 +131,6 @@ impl Report {
             hand_offs: Vec::new(),
             timelines: Vec::new(),
             restarts: Vec::new(),
-            balance: Vec::new(),
             renewing: Vec::new(),
         }
     }

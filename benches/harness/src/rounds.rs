@@ -314,11 +314,6 @@ pub(crate) async fn compete(
     Ok(faults)
 }
 
-/// The entry with the highest median throughput.
-pub(crate) fn best<'e>(entries: impl Iterator<Item = &'e Entry>) -> Option<&'e Entry> {
-    entries.max_by(|a, b| median(&a.throughput()).total_cmp(&median(&b.throughput())))
-}
-
 pub(crate) fn tasks_of(tasks: usize) -> String {
     match tasks {
         1 => "1 task".into(),

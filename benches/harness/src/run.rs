@@ -41,8 +41,6 @@ pub(crate) struct Run<'s> {
     pub(crate) plan: Plan,
     /// Numbers of concurrent tasks.
     pub(crate) tasks: Vec<usize>,
-    /// Arrivals per second of the open loop.
-    pub(crate) rates: Vec<f64>,
     pub(crate) hold: Duration,
     /// How long the hot key is held.
     pub(crate) hot_hold: Duration,
@@ -69,19 +67,6 @@ impl Run<'_> {
             pace: Pace::Closed,
             limit: None,
         }
-    }
-
-    /// Creates an entry for ringlock on the first `nodes` nodes.
-    pub(crate) async fn ringlock(
-        &mut self,
-        scene: &'static str,
-        nodes: usize,
-        replicas: usize,
-        load: Load,
-    ) -> Result<Entry, Fault> {
-        let (_, contender) = self.stage.routed(nodes, replicas).await?;
-        let about = MeasurementId::new(scene, mode_name(replicas), nodes, replicas);
-        self.entry(about, load, contender)
     }
 
     /// Creates an entry for `contender` on the first `about.nodes` nodes.

@@ -1,15 +1,10 @@
 //! The list of scenes.
 
-mod affine;
-mod delay;
 mod exclusion;
 mod fleet;
-mod foreign;
-mod hot;
 mod limits;
 mod lone;
 mod loss;
-mod matrix;
 mod overview;
 mod processes;
 mod restarts;
@@ -17,11 +12,7 @@ mod round_trips;
 mod scale;
 mod scope;
 mod shared;
-mod skew;
 mod starvation;
-mod throughput;
-mod transactions;
-mod upserts;
 
 use std::pin::Pin;
 
@@ -45,7 +36,7 @@ pub(crate) struct Scene {
 pub(crate) type SceneFuture<'r> = Pin<Box<dyn Future<Output = Result<(), Fault>> + 'r>>;
 
 /// All scenes, in execution order.
-const SCENES: [Scene; 27] = [
+const SCENES: [Scene; 14] = [
     Scene {
         name: "overview",
         help: "Your workload in sharded and quorum mode, beside rslock",
@@ -65,12 +56,6 @@ const SCENES: [Scene; 27] = [
         play: |run| Box::pin(scale::scale(run)),
     },
     Scene {
-        name: "one-node",
-        help: "Many keys on one node, compared with its ceiling and with peers",
-        is_default: true,
-        play: |run| Box::pin(throughput::one_node(run)),
-    },
-    Scene {
         name: "lone",
         help: "One caller at a round trip of 0.5 ms, with and without ringlock's threads, beside rslock",
         is_default: true,
@@ -81,18 +66,6 @@ const SCENES: [Scene; 27] = [
         help: "Client CPU time of scope against acquire",
         is_default: true,
         play: |run| Box::pin(scope::scope(run)),
-    },
-    Scene {
-        name: "five-nodes",
-        help: "Many keys sharded over five nodes, compared with the bare crate",
-        is_default: true,
-        play: |run| Box::pin(throughput::five_nodes(run)),
-    },
-    Scene {
-        name: "quorum",
-        help: "A quorum of five, compared with peers",
-        is_default: true,
-        play: |run| Box::pin(throughput::quorum(run)),
     },
     Scene {
         name: "fleet",
@@ -119,64 +92,10 @@ const SCENES: [Scene; 27] = [
         play: |run| Box::pin(shared::shared(run)),
     },
     Scene {
-        name: "delay",
-        help: "A quorum with two slow nodes",
-        is_default: true,
-        play: |run| Box::pin(delay::delay(run)),
-    },
-    Scene {
-        name: "hot",
-        help: "One hot key in one process",
-        is_default: true,
-        play: |run| Box::pin(hot::hot(run)),
-    },
-    Scene {
         name: "processes",
         help: "One hot key in several processes",
         is_default: true,
         play: |run| Box::pin(processes::processes(run)),
-    },
-    Scene {
-        name: "modes",
-        help: "Sharded and quorum mode by nodes and tasks",
-        is_default: true,
-        play: |run| Box::pin(matrix::modes(run)),
-    },
-    Scene {
-        name: "open",
-        help: "Latency of both modes at fixed arrival rates",
-        is_default: true,
-        play: |run| Box::pin(matrix::open(run)),
-    },
-    Scene {
-        name: "hot-share",
-        help: "A hot key among many",
-        is_default: true,
-        play: |run| Box::pin(matrix::hot_share(run)),
-    },
-    Scene {
-        name: "skew",
-        help: "Many keys drawn by Zipf's law",
-        is_default: true,
-        play: |run| Box::pin(skew::skew(run)),
-    },
-    Scene {
-        name: "upserts",
-        help: "Workers that read and write entities, some of which are hot",
-        is_default: true,
-        play: |run| Box::pin(upserts::upserts(run)),
-    },
-    Scene {
-        name: "transactions",
-        help: "The locks of the transactions of TATP and TPC-C",
-        is_default: true,
-        play: |run| Box::pin(transactions::transactions(run)),
-    },
-    Scene {
-        name: "affine",
-        help: "Lease retention, with keys that are mostly locked by one router",
-        is_default: true,
-        play: |run| Box::pin(affine::affine(run)),
     },
     Scene {
         name: "loss",
@@ -201,12 +120,6 @@ const SCENES: [Scene; 27] = [
         help: "Like restarts, with semaphores and read-write locks; runs only when named",
         is_default: false,
         play: |run| Box::pin(limits::limits(run)),
-    },
-    Scene {
-        name: "foreign",
-        help: "Lock libraries of other languages on one node; with --foreign",
-        is_default: false,
-        play: |run| Box::pin(foreign::foreign(run)),
     },
 ];
 

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use ringlock::Config;
 use ringlock::unstable::node::redis::inspect;
 
-use super::contenders::bare::{Bare, Owners};
 use super::contenders::fleet::ROUTERS;
 use super::contenders::routed::Routed;
 use super::control::Wiring;
@@ -36,7 +35,6 @@ pub(crate) struct Stage {
     /// The namespaces that the run has used.
     namespaces: Mutex<Vec<String>>,
     routed: BTreeMap<(usize, usize), (Routed, Arc<dyn Contender>)>,
-    bare: BTreeMap<usize, Arc<dyn Contender>>,
     /// The proxies that implement `--delay`.
     _proxies: Vec<Proxy>,
 }
@@ -110,7 +108,6 @@ impl Stage {
             tag,
             namespaces: Mutex::default(),
             routed: BTreeMap::new(),
-            bare: BTreeMap::new(),
             _proxies: proxies,
         })
     }
@@ -140,22 +137,13 @@ impl Stage {
 
     /// Keys that no other contender locks.
     pub(crate) fn key_space(&self, of: &str) -> Arc<KeySpace> {
-        Arc::new(self.keys(of, self.hot_share))
-    }
-
-    /// Like [`Self::key_space`], with a Zipf distribution.
-    pub(crate) fn skewed_key_space(&self, of: &str, exponent: f64) -> Arc<KeySpace> {
-        Arc::new(self.keys(of, 0.0).skewed(exponent))
+        let prefix = format!("{}:{of}:", self.tag);
+        Arc::new(KeySpace::new(&prefix, self.keys, self.hot_share))
     }
 
     /// Returns keys for a cluster that adds its own key prefix.
     pub(crate) fn lock_keys(&self) -> Arc<KeySpace> {
         Arc::new(KeySpace::new("lock:", self.keys, self.hot_share))
-    }
-
-    fn keys(&self, of: &str, hot_share: f64) -> KeySpace {
-        let prefix = format!("{}:{of}:", self.tag);
-        KeySpace::new(&prefix, self.keys, hot_share)
     }
 
     /// Returns this run's namespace for the given name.
@@ -198,31 +186,6 @@ impl Stage {
         let made = (routed, contender);
         self.routed.insert((nodes, replicas), made.clone());
         Ok(made)
-    }
-
-    /// The bare crate on the first `nodes` nodes, with the same owner per key
-    /// as ringlock.
-    pub(crate) async fn bare(&mut self, nodes: usize) -> Result<Arc<dyn Contender>, Fault> {
-        if let Some(known) = self.bare.get(&nodes) {
-            return Ok(Arc::clone(known));
-        }
-        let keys = self.key_space(&format!("bare{nodes}"));
-        let owners = if nodes > 1 {
-            Some(self.owners(nodes).await?)
-        } else {
-            None
-        };
-        let bare = Bare::connect(&self.deployment(nodes), owners, Arc::clone(&keys)).await?;
-        let contender: Arc<dyn Contender> = Arc::new(Checked::new(bare, keys));
-        self.bare.insert(nodes, Arc::clone(&contender));
-        Ok(contender)
-    }
-
-    /// The owner of each key among the first `nodes` nodes, by ringlock's ring.
-    pub(crate) async fn owners(&mut self, nodes: usize) -> Result<Owners, Fault> {
-        let (routed, _) = self.routed(nodes, 1).await?;
-        let owner = |key| Ok(u8::try_from(routed.owner(key)?)?);
-        (0..self.keys).map(owner).collect()
     }
 
     /// Deletes the run's keys from the user's servers. The run's runtime must have stopped.

@@ -97,7 +97,7 @@ pub(crate) fn doubt(
 mod tests {
     use super::*;
 
-    fn upserts() -> Load {
+    fn held_load() -> Load {
         Load {
             hold: Duration::from_millis(10),
             ..Load::closed(64, Duration::from_millis(500))
@@ -106,20 +106,26 @@ mod tests {
 
     #[test]
     fn turns_are_longer_for_long_holds_and_for_a_hot_key() {
-        assert_eq!(lengthen(upserts(), 0.0).span, upserts().span);
-        let skewed = lengthen(upserts(), 0.078);
+        assert_eq!(lengthen(held_load(), 0.0).span, held_load().span);
+        let skewed = lengthen(held_load(), 0.078);
         assert_eq!(
             (skewed.warm_up.as_millis(), skewed.span.as_millis()),
             (641, 4000)
         );
         let hold = Duration::from_secs(3);
-        let long = lengthen(Load { hold, ..upserts() }, 0.0);
+        let long = lengthen(
+            Load {
+                hold,
+                ..held_load()
+            },
+            0.0,
+        );
         assert_eq!((long.warm_up, long.span), (hold, 5 * hold));
     }
 
     #[test]
     fn a_rate_beyond_its_bound_is_doubted() {
-        let load = lengthen(upserts(), 0.078);
+        let load = lengthen(held_load(), 0.078);
         assert_eq!(doubt(1250.0, 5, &load, 0.078), None);
         assert!(doubt(1400.0, 5, &load, 0.078).unwrap().contains("1282"));
         assert_eq!(doubt(6400.0, 5, &load, 0.0), None);
@@ -130,23 +136,23 @@ mod tests {
     #[test]
     fn a_rate_near_its_bound_names_the_bottleneck() {
         assert!(
-            bottleneck(1100.0, &upserts(), 0.078)
+            bottleneck(1100.0, &held_load(), 0.078)
                 .unwrap()
                 .contains("hottest key")
         );
         assert!(
-            bottleneck(5500.0, &upserts(), 0.0)
+            bottleneck(5500.0, &held_load(), 0.0)
                 .unwrap()
                 .contains("--tasks")
         );
-        assert_eq!(bottleneck(1100.0, &upserts(), 0.0), None);
+        assert_eq!(bottleneck(1100.0, &held_load(), 0.0), None);
     }
 
     #[test]
     fn an_open_loop_that_falls_behind_is_doubted() {
         let load = Load {
             pace: Pace::Open(1000.0),
-            ..upserts()
+            ..held_load()
         };
         assert_eq!(doubt(990.0, 1, &load, 0.0), None);
         assert!(doubt(900.0, 1, &load, 0.0).is_some());

@@ -119,7 +119,6 @@ async fn wait<L: Locker>(
 pub(crate) struct WaiterStats {
     /// Grants to a waiter other than the previous holder, per second.
     pub(crate) changes_per_s: f64,
-    pub(crate) changes: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
     pub(crate) hold_us: f64,
@@ -181,7 +180,6 @@ impl WaiterStats {
             .collect();
         Self {
             changes_per_s: changes / ((end - begin) as f64 / 1e9),
-            changes,
             p50_ms,
             p99_ms,
             hold_us: median(&holds),
@@ -292,7 +290,7 @@ mod tests {
     fn only_changes_of_the_holder_count() {
         let mut history = [grant(1, 10), grant(1, 20), grant(2, 30), grant(1, 40)];
         let stats = WaiterStats::new(&mut history, 0, 1_000_000_000);
-        assert_eq!(stats.changes, 2.0);
+        assert_eq!(stats.changes_per_s, 2.0);
         assert_eq!(stats.p50_ms, 5e-6);
         assert!(stats.faults.is_clean());
     }

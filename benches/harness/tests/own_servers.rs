@@ -152,7 +152,7 @@ fn an_interrupted_run_leaves_no_key() {
 fn a_restart_of_a_server_fails_the_run() {
     let (folder, mut server) = (tempdir().unwrap(), RedisServer::start());
     let arguments = format!(
-        "--nodes {} --only modes --tasks 8 --hold 200ms --turn 4s",
+        "--nodes {} --only overview --tasks 8 --hold 200ms --turn 4s",
         server.admin_url()
     );
     let command = bench(folder.path(), &arguments);
@@ -199,7 +199,7 @@ fn an_empty_turn_fails_the_run() {
     let (folder, server) = (tempdir().unwrap(), RedisServer::start());
     server.set_user("default", &["-hincrby"]);
     let arguments = format!(
-        "--nodes {} --only modes --tasks 1 --turn 50ms",
+        "--nodes {} --only overview --tasks 1 --turn 50ms",
         server.admin_url()
     );
     let (code, shown) = run(bench(folder.path(), &arguments));
@@ -250,7 +250,7 @@ fn an_impossible_workload_is_refused_at_once() {
         "--replicas 7",
         "--ttl 1ms",
         "--routers 9 --tasks 8",
-        "--zipf 1 --only hot",
+        "--zipf 1 --only lone",
         "--turn 0s",
         &misplaced_url,
     ] {

@@ -58,7 +58,10 @@ fn it_is_replaced_by_the_program_in_the_path() {
     install(installation.path.path(), 5);
     for (arguments, passed) in [
         (&["bench"][..], ""),
-        (&["bench", "--quick", "--only", "hot"], "--quick --only hot"),
+        (
+            &["bench", "--quick", "--only", "lone"],
+            "--quick --only lone",
+        ),
         (&["bench", "--help"], "--help"),
         (&["bench", "-h"], "-h"),
         (&["--config", "a.toml", "bench"], "--config a.toml"),

@@ -1,5 +1,5 @@
 //! The redis crate alone: SET NX PX, and a compare-and-delete script, on one
-//! multiplexed connection per node.
+//! multiplexed connection.
 
 use std::sync::Arc;
 
@@ -13,15 +13,11 @@ use crate::keys::KeySpace;
 use crate::load::{Locker, ReleaseOutcome};
 
 /// Deletes the key if it holds the token.
-pub const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) else return 0 end";
-
-/// The node that owns each key.
-pub type Owners = Arc<[u8]>;
+const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) else return 0 end";
 
 #[derive(Clone)]
 pub(crate) struct Bare {
-    connections: Arc<[MultiplexedConnection]>,
-    owners: Option<Owners>,
+    connection: MultiplexedConnection,
     keys: Arc<KeySpace>,
     /// The digest of the script, or `None` for a plain `DEL`.
     release: Option<Arc<str>>,
@@ -35,27 +31,21 @@ pub(crate) struct Lease {
 }
 
 impl Bare {
-    /// No other contender may use `keys`: their names are the lock names.
-    /// Without `owners` the first node owns all of them.
+    /// Connects to the first node. No other contender may use `keys`: their names are the lock names.
     pub(crate) async fn connect(
         deployment: &Deployment,
-        owners: Option<Owners>,
         keys: Arc<KeySpace>,
     ) -> Result<Self, Fault> {
-        let mut connections = Vec::new();
-        let mut release = String::new();
-        for client in deployment.clients()? {
-            let mut connection = client.get_multiplexed_async_connection().await?;
-            release = redis::cmd("SCRIPT")
-                .arg("LOAD")
-                .arg(RELEASE)
-                .query_async(&mut connection)
-                .await?;
-            connections.push(connection);
-        }
+        let clients = deployment.clients()?;
+        let client = clients.first().ok_or("the deployment has no node")?;
+        let mut connection = client.get_multiplexed_async_connection().await?;
+        let release: String = redis::cmd("SCRIPT")
+            .arg("LOAD")
+            .arg(RELEASE)
+            .query_async(&mut connection)
+            .await?;
         Ok(Self {
-            connections: connections.into(),
-            owners,
+            connection,
             keys,
             release: Some(release.into()),
             ttl_ms: deployment.ttl().as_millis().try_into()?,
@@ -68,11 +58,6 @@ impl Bare {
             release: None,
             ..self
         }
-    }
-
-    fn connection(&self, key: usize) -> MultiplexedConnection {
-        let owner = self.owners.as_ref().map_or(0, |owners| owners[key]);
-        self.connections[usize::from(owner)].clone()
     }
 }
 
@@ -87,7 +72,7 @@ impl Locker for Bare {
             .arg("NX")
             .arg("PX")
             .arg(self.ttl_ms)
-            .query_async(&mut self.connection(key))
+            .query_async(&mut self.connection.clone())
             .await?;
         match taken {
             Some(_) => Ok(Lease { key, token }),
@@ -101,7 +86,7 @@ impl Locker for Bare {
             Some(script) => command.arg(("EVALSHA", &**script, 1, key, &lease.token)),
             None => command.arg(("DEL", key)),
         };
-        let deleted: u64 = command.query_async(&mut self.connection(lease.key)).await?;
+        let deleted: u64 = command.query_async(&mut self.connection.clone()).await?;
         Ok(match deleted {
             1 => ReleaseOutcome::InTime,
             _ => ReleaseOutcome::Late,

@@ -113,14 +113,6 @@ impl Routed {
             .position(|name| **name == *route.owner);
         Ok(index.ok_or("a key has an unknown owner")?)
     }
-
-    /// The same router for other keys.
-    pub(crate) fn with_keys(&self, keys: &Arc<KeySpace>) -> Self {
-        Self {
-            keys: Arc::clone(keys),
-            ..self.clone()
-        }
-    }
 }
 
 impl Locker for Routed {

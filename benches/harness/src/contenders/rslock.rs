@@ -7,7 +7,7 @@ use crate::Fault;
 
 use crate::keys::KeySpace;
 use crate::load::{Locker, ReleaseOutcome};
-use crate::peers::{ConnectFuture, Kind, Peer, Site};
+use crate::peers::{ConnectFuture, Peer, Site};
 use rslock::{Lock, LockManager};
 
 /// rslock's default maximum retry delay.
@@ -16,7 +16,6 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The peer that every run includes.
 pub const RSLOCK: Peer = Peer {
     name: "rslock",
-    kind: Kind::Library,
     renews: false,
     make,
 };

@@ -151,31 +151,13 @@ fn all_plots(report: &Report) -> Result<Vec<(String, Option<plots::Plot>)>, Faul
         tasks.dedup();
         tasks
     };
-    let mut plots = vec![
-        (
-            "Throughput of your workload; bars are intervals".to_owned(),
-            plots::throughput(report, &[overview::FULL_SPEED])?,
-        ),
-        (
-            "Throughput, sharded and quorum; bars are intervals".to_owned(),
-            plots::throughput(report, &["side by side"])?,
-        ),
-        (
-            "Throughput compared with other libraries; bars are intervals".to_owned(),
-            plots::throughput(report, &["one node", "five-node quorum"])?,
-        ),
-    ];
+    let mut plots = vec![(
+        "Throughput of your workload; bars are intervals".to_owned(),
+        plots::throughput(report, overview::FULL_SPEED)?,
+    )];
     for (scene, title) in [
         (overview::FULL_SPEED, "Latency at full speed"),
         (overview::FIXED_RATE, "Latency at a fixed rate"),
-        ("side by side", "Latency, sharded and quorum"),
-        ("one node", "Latency on one node"),
-        ("open loop", "Latency from the intended start, open loop"),
-        (
-            "quorum behind delays",
-            "Latency of a quorum with two slow nodes",
-        ),
-        ("hot share", "Latency with a hot key among the others"),
     ] {
         // The fewest and the most tasks show the range.
         let tasks = tasks(scene);
@@ -191,10 +173,6 @@ fn all_plots(report: &Report) -> Result<Vec<(String, Option<plots::Plot>)>, Faul
     plots.push((
         "Loss of one of five nodes".to_owned(),
         plots::loss(&report.timelines)?,
-    ));
-    plots.push((
-        "Load balance across nodes, sharded".to_owned(),
-        plots::balance(report)?,
     ));
     Ok(plots)
 }

@@ -8,9 +8,6 @@ use crate::rounds::Measurement;
 use crate::run::mode_name;
 use crate::statistics::ratios;
 
-/// The name of the scene that supplies the measurements.
-pub(crate) const SIDE_BY_SIDE: &str = "side by side";
-
 /// The task count used for the summary: enough to keep the nodes busy.
 const USUAL_TASKS: usize = 256;
 
@@ -26,15 +23,10 @@ pub(super) struct Modes {
 
 /// `None` if only one mode was measured.
 pub(super) fn compared(report: &Report) -> Option<Modes> {
-    let has_matrix = report
-        .measurements
-        .iter()
-        .any(|measured| measured.about.scene == SIDE_BY_SIDE);
-    let scene = if has_matrix { SIDE_BY_SIDE } else { FULL_SPEED };
     let of_scene = || {
         let measurements = report.measurements.iter();
         measurements.filter(|it| {
-            it.about.scene == scene && it.about.contender == mode_name(it.about.replicas)
+            it.about.scene == FULL_SPEED && it.about.contender == mode_name(it.about.replicas)
         })
     };
     let quorums = of_scene().filter(|it| it.about.replicas > 1);

@@ -41,12 +41,12 @@ struct Line {
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
 /// Pairs per second over tasks, one line per contender, cluster and mode.
-pub(super) fn throughput(report: &Report, scenes: &[&str]) -> Result<Option<Plot>, Fault> {
+pub(super) fn throughput(report: &Report, scene: &str) -> Result<Option<Plot>, Fault> {
     let lines = lines(
         report
             .measurements
             .iter()
-            .filter(|m| scenes.contains(&m.about.scene)),
+            .filter(|m| m.about.scene == scene),
     );
     let axes = Axes {
         x: "concurrent tasks",
@@ -116,59 +116,6 @@ pub(super) fn loss(timelines: &[Timeline]) -> Result<Option<Plot>, Fault> {
     let mut legend = legend(&lines);
     legend.push(("a node is killed".to_owned(), "#888".to_owned()));
     Ok(Some(Plot { svg, legend }))
-}
-
-/// Plots each node's share of the grants next to its weight.
-pub(super) fn balance(report: &Report) -> Result<Option<Plot>, Fault> {
-    if report.balance.is_empty() {
-        return Ok(None);
-    }
-    let shares = report
-        .balance
-        .iter()
-        .map(|balance| balance.granted.max(balance.weight));
-    let highest = shares.fold(0.0, f64::max) * 1.2;
-    let nodes = report.balance.len() as f64;
-    let mut svg = String::new();
-    {
-        let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
-        let mut chart = chart(&area, 0.0..nodes, 0.0..highest)?;
-        let node_of = |at: &f64| {
-            let index = at.floor() as usize;
-            let is_label = (at.fract() - 0.5).abs() < 1e-6;
-            let node = report.balance.get(index).filter(|_| is_label);
-            node.map_or_else(String::new, |balance| balance.node.clone())
-        };
-        chart
-            .configure_mesh()
-            .disable_x_mesh()
-            .light_line_style(TRANSPARENT)
-            .x_labels(2 * report.balance.len() + 1)
-            .x_label_formatter(&node_of)
-            .y_label_formatter(&|share| format!("{:.0} %", share * 100.0))
-            .y_desc("share of the grants")
-            .label_style(FONT)
-            .draw()?;
-        let bars = report.balance.iter().enumerate().map(|(index, balance)| {
-            let at = index as f64;
-            let corners = [(at + 0.2, 0.0), (at + 0.8, balance.granted)];
-            Rectangle::new(corners, COLORS[0].filled())
-        });
-        chart.draw_series(bars)?;
-        let weights = report.balance.iter().enumerate().map(|(index, balance)| {
-            let at = index as f64;
-            let ends = [(at + 0.1, balance.weight), (at + 0.9, balance.weight)];
-            PathElement::new(ends, COLORS[1].stroke_width(3))
-        });
-        chart.draw_series(weights)?;
-        area.present()?;
-    }
-    let legend = ["granted", "weight"].into_iter().enumerate();
-    let legend = legend.map(|(index, name)| (name.to_owned(), css(index)));
-    Ok(Some(Plot {
-        svg,
-        legend: legend.collect(),
-    }))
 }
 
 /// One line per contender and cluster, in the order of their first appearance.

@@ -12,7 +12,7 @@ use crate::contenders::routed::Routed;
 use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Contender, Load, Pace};
-use crate::peers::{Kind, Peer, Site};
+use crate::peers::{Peer, Site};
 use crate::probe::Probe;
 use crate::proxy::{self, Proxy};
 use crate::report::comparison::Comparison;
@@ -104,16 +104,12 @@ impl Client {
                 .await
             }
             Self::Bare => {
-                site.contender(async |deployment, keys| {
-                    Bare::connect(&deployment, None, keys).await
-                })
-                .await
+                site.contender(async |deployment, keys| Bare::connect(&deployment, keys).await)
+                    .await
             }
             Self::SetAndDel => {
                 site.contender(async |deployment, keys| {
-                    Ok(Bare::connect(&deployment, None, keys)
-                        .await?
-                        .without_check())
+                    Ok(Bare::connect(&deployment, keys).await?.without_check())
                 })
                 .await
             }
@@ -145,7 +141,7 @@ async fn measure(run: &mut Run<'_>, shape: &Shape) -> Result<(), Fault> {
         return Ok(());
     }
     // ringlock sends no renewal for locks as short as these.
-    let is_comparable = |peer: &&Peer| peer.kind == Kind::Library && !peer.renews;
+    let is_comparable = |peer: &&Peer| !peer.renews;
     let mut clients = vec![Client::Ringlock, Client::Bare, Client::SetAndDel];
     clients.extend(run.peers.iter().filter(is_comparable).map(Client::Peer));
     let servers = Server::start_all(clients.len())?;

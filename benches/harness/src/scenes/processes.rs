@@ -6,7 +6,6 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::hot;
 use crate::Fault;
 use crate::checker::Grant;
 use crate::contenders::routed::Routed;
@@ -14,6 +13,7 @@ use crate::control::{Control, Wiring};
 use crate::keys::KeySpace;
 use crate::load::{Locker, ReleaseOutcome};
 use crate::monitor::Monitor;
+use crate::report::HandOff;
 use crate::report::comparison::Comparison;
 use crate::resources::{nanos, now};
 use crate::run::Run;
@@ -46,8 +46,8 @@ pub(crate) async fn processes(run: &mut Run<'_>) -> Result<(), Fault> {
         lists.push(turn(run, &mut list)?);
         run.progress.inc(1);
     }
-    hot::record(run, "ringlock", PROCESSES, WAITERS, &owns);
-    hot::record(run, "BLPOP port", PROCESSES, WAITERS, &lists);
+    record(run, "ringlock", PROCESSES, WAITERS, &owns);
+    record(run, "BLPOP port", PROCESSES, WAITERS, &lists);
     let changes = |turns: &[WaiterStats]| -> Vec<f64> {
         turns.iter().map(|turn| turn.changes_per_s).collect()
     };
@@ -238,4 +238,33 @@ async fn polls(run: &mut Run<'_>, parent: &Routed, workers: &mut [Worker]) -> Re
         ),
     ));
     Ok(())
+}
+
+/// Adds the medians of `turns` to the report.
+pub(super) fn record(
+    run: &mut Run<'_>,
+    contender: &str,
+    processes: usize,
+    waiters: usize,
+    turns: &[WaiterStats],
+) {
+    if turns.is_empty() {
+        return;
+    }
+    let of = |of: fn(&WaiterStats) -> f64| median(&turns.iter().map(of).collect::<Vec<_>>());
+    let commands = turns.iter().filter_map(|turn| turn.commands.as_ref());
+    let commands: Vec<f64> = commands.map(Commands::per_change).collect();
+    run.report.hand_offs.push(HandOff {
+        contender: contender.into(),
+        processes,
+        waiters,
+        changes_per_s: of(|turn| turn.changes_per_s),
+        wait_p50_ms: of(|turn| turn.p50_ms),
+        wait_p99_ms: of(|turn| turn.p99_ms),
+        hold_ms: of(|turn| turn.hold_us) / 1e3,
+        jain: of(|turn| turn.jain),
+        bypasses: of(|turn| turn.bypasses),
+        commands_per_change: (!commands.is_empty()).then(|| median(&commands)),
+        rounds: turns.iter().map(|turn| turn.changes_per_s).collect(),
+    });
 }

@@ -21,7 +21,7 @@ use crate::control::Control;
 use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load, Pace, Turn};
-use crate::peers::{Kind, Site};
+use crate::peers::Site;
 use crate::report::Restart;
 use crate::run::{Run, mode_name};
 use crate::servers::Server;
@@ -67,7 +67,7 @@ pub(crate) async fn restarts(run: &mut Run<'_>) -> Result<(), Fault> {
         let contender = Arc::new(Checked::new(fleet.await?.map(Guarded), keys_of_own));
         let trial = Trial::new(LOCK, mode_name(nodes), contender, servers);
         trials.push(trial.own(nodes));
-        for peer in run.peers.iter().filter(|peer| peer.kind == Kind::Library) {
+        for peer in run.peers.iter() {
             let (servers, deployment) = start(nodes)?;
             let contender = (peer.make)(Site::together(deployment, keys())).await?;
             trials.push(Trial::new(LOCK, peer.name.into(), contender, servers));

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::hot;
+use super::processes;
 use crate::Fault;
 use crate::contenders::routed::Routed;
 use crate::control::{Control, Wiring};
@@ -41,7 +41,7 @@ pub(crate) async fn starvation(run: &mut Run<'_>) -> Result<(), Fault> {
         return Err("starvation: no lock was granted".into());
     }
     run.report.faults.add(&stats.faults);
-    hot::record(run, "ringlock", PROCESSES, 1, &[stats]);
+    processes::record(run, "ringlock", PROCESSES, 1, &[stats]);
     let what = format!("{PROCESSES} processes holding {} ms", HOLD.as_millis());
     let fair_wait = HOLD.as_secs_f64() * (PROCESSES - 1) as f64;
     run.compare(Comparison::lower_is_better(
