@@ -71,6 +71,7 @@ pub enum ConfigError {
     },
 }
 
+#[doc(hidden)]
 impl From<UnsafeSetup> for ConfigError {
     fn from(UnsafeSetup { problem, remedy }: UnsafeSetup) -> Self {
         Self::Conflict { problem, remedy }
