@@ -125,17 +125,19 @@ async fn a_primary_that_the_sentinels_name_again_has_lost_its_data() {
     let router = builder().node("a", watched.url()).connect().await.unwrap();
     let before = granted(&router, "job").await.fence();
     router.shutdown().await;
-    // What a sentinel hears from a peer that has promoted the replica, and then the old primary.
+    // What each sentinel hears from a peer that has promoted the replica, and then the old primary.
     let port = fact(&watched.primary, "tcp_port").unwrap();
-    let peer = watched.sentinels[1].port;
-    let id: String = redis::cmd("SENTINEL")
-        .arg("MYID")
-        .query(&mut watched.sentinels[1].client())
-        .unwrap();
-    let hello = format!("127.0.0.1,{peer},{id},2,{SERVICE},127.0.0.1,{port},2");
-    redis::Cmd::publish("__sentinel__:hello", hello)
-        .exec(&mut watched.sentinels[0].client())
-        .unwrap();
+    for (sentinel, peer) in watched.sentinels.iter().zip(watched.sentinels.iter().rev()) {
+        let id: String = redis::cmd("SENTINEL")
+            .arg("MYID")
+            .query(&mut peer.client())
+            .unwrap();
+        let peer = peer.port;
+        let hello = format!("127.0.0.1,{peer},{id},2,{SERVICE},127.0.0.1,{port},2");
+        redis::Cmd::publish("__sentinel__:hello", hello)
+            .exec(&mut sentinel.client())
+            .unwrap();
+    }
     let next = builder().node("a", watched.url()).connect().await.unwrap();
     assert!(granted(&next, "job").await.fence() > before);
     assert!(!is_fence_of(&next.view(), before));
