@@ -225,7 +225,6 @@ async fn read_state(mut inspector: Inspector<'_>) -> Result<Inspection<'_>, Node
         NodeState::Quarantined => (None, inspector.quarantined_for().await?),
         NodeState::Absent => (None, None),
     };
-    let document = Document::parse(document.as_deref());
     if let Document::View(view) = &document {
         facts.set_on_data_loss(view.on_data_loss());
     }

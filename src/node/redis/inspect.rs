@@ -3,8 +3,9 @@
 //! An inspector has its own connection, and makes one round trip at a time. No protocol rule
 //! depends on its results. It works on any server, including one that is unsuitable for locks.
 
+use std::cell::RefCell;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -14,7 +15,6 @@ use crate::config::node_url::Endpoint;
 use crate::node::redis::codec::decode;
 use crate::node::redis::codec::key_replies::lease_remaining;
 use crate::node::redis::codec::scripts::Script;
-use crate::node::redis::codec::stamp::stored_setting;
 use crate::node::redis::connection::address::ConnectTarget;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::data_age::StoredTime;
@@ -25,6 +25,8 @@ use crate::node::redis::resp::parser::{Replies, Value};
 use crate::proto::escape::for_display;
 use crate::proto::lease::{Holder, Key, RecallId, Token};
 use crate::proto::membership::data_loss::OnDataLoss;
+use crate::proto::membership::decision::Document;
+use crate::proto::membership::view::View;
 use crate::proto::node::lossy::has_lost_counter;
 use crate::proto::node::message::{
     FenceCounterId, NodeError, NodeErrorKind, NodeStatus, Reply, ViewId,
@@ -64,6 +66,22 @@ const MARK: u32 = 0;
 /// a lock, not even another client's.
 const MAX_VALUE_LEN: usize = 4096;
 const _: () = assert!(MAX_VALUE_LEN > 2 * Token::MAX_STORED);
+
+/// Parses a reply to DOCUMENT. Servers that have the same view share it, because its ring is costly to build.
+fn parse_document(text: Option<&str>) -> Document {
+    thread_local! {
+        static LAST: RefCell<Weak<View>> = const { RefCell::new(Weak::new()) };
+    }
+    let last = LAST.with_borrow(Weak::upgrade);
+    if let Some(view) = last.filter(|view| Some(&**view.document()) == text) {
+        return Document::View(view);
+    }
+    let document = Document::parse(text);
+    if let Document::View(view) = &document {
+        LAST.set(Arc::downgrade(view));
+    }
+    document
+}
 
 /// Returns the key count of `database` from `INFO keyspace`, which omits empty databases.
 fn keys_in(database: u64, keyspace: &str) -> u64 {
@@ -137,10 +155,7 @@ impl Inspector<'_> {
     ///
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
-    pub async fn status(
-        &mut self,
-        facts: &Facts,
-    ) -> Result<(NodeStatus, Option<Arc<str>>), NodeError> {
+    pub async fn status(&mut self, facts: &Facts) -> Result<(NodeStatus, Document), NodeError> {
         let incarnation = facts.identity.incarnation().into();
         let (id, member) = (self.server.state("id"), self.server.state("m"));
         let write = |out: &mut Vec<u8>| {
@@ -175,9 +190,10 @@ impl Inspector<'_> {
                 .await
         })
         .await?;
+        let document = parse_document(document.as_deref());
         // A6: so does a lost fence counter, as in STATUS.
-        let setting = document.as_deref().map(|it| stored_setting(it.as_bytes()));
-        let lossy = (facts.identity.lossy()).filter(|_| setting == Some(OnDataLoss::Continue));
+        let continues = matches!(&document, Document::View(view) if view.on_data_loss() == OnDataLoss::Continue);
+        let lossy = facts.identity.lossy().filter(|_| continues);
         if let Some(view) = status.served().filter(|_| lossy.is_some())
             && let Some(counters) = self.counters(view, &[FenceCounterId::SINGLE]).await?
             && counters.iter().any(|&it| has_lost_counter(it))

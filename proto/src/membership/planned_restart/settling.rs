@@ -21,14 +21,17 @@ pub fn time_to_settle(
     served_for: Option<Duration>,
     mut others: impl Iterator<Item = Option<Duration>>,
 ) -> Option<Duration> {
+    // A key with one replica does not depend on a second node.
+    if !view.has_quorums() {
+        return None;
+    }
     let (span, own) = (view.longest_ttl(), served_for?);
     let left = span.checked_sub(own).filter(|left| !left.is_zero())?;
     // The nodes of a new cluster begin moments apart, and no lease is older. A node that lost
     // its data is more than `max_ttl` behind. Half of that tells the two apart on a slow machine.
     let is_ahead = |other: Option<Duration>| other.is_none_or(|other| other >= own + span / 2);
     let has_returned = has_lineage(nonce) || was_readmitted(view, nonce) || others.any(is_ahead);
-    // A key with one replica does not depend on a second node.
-    (has_returned && view.has_quorums()).then_some(left)
+    has_returned.then_some(left)
 }
 
 /// Returns true if the node was quarantined in a later epoch than another member, so that no
