@@ -300,11 +300,9 @@ pub(super) fn moves(from: &Topology, to: &Topology) -> Result<Vec<Moves>, Topolo
 }
 
 /// Returns the permit limits that are lower in `to` than in `from`.
-fn lowered<'a>(from: &Topology, to: &'a Topology) -> impl Iterator<Item = &'a PermitLimit> {
-    to.permits.iter().filter(|new| {
-        let mut before = from.permits.iter();
-        before.any(|old| old.prefix == new.prefix && old.permits > new.permits)
-    })
+fn lowered<'a>(from: &'a Topology, to: &'a Topology) -> impl Iterator<Item = &'a PermitLimit> {
+    let before: BTreeMap<_, _> = (from.permits.iter().map(|it| (&it.prefix, it.permits))).collect();
+    (to.permits.iter()).filter(move |new| before.get(&new.prefix) > Some(&new.permits))
 }
 
 /// Converts a ring width to a share of the keys, rounded so that it survives a JSON round trip.

@@ -5,6 +5,7 @@ pub mod data_loss;
 pub mod labels;
 pub mod numbering;
 pub mod shortfall;
+pub(crate) mod sorted_limits;
 pub mod token_clock;
 pub mod topology;
 pub mod topology_diff;

@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::lease::{Key, MAX_PERMITS};
-use crate::membership::configuration::topology::{
-    PermitLimit, Topology, TopologyError, longest_match,
-};
+use crate::membership::configuration::sorted_limits::SortedLimits;
+use crate::membership::configuration::topology::{PermitLimit, Topology, TopologyError};
 use crate::membership::configuration::view::{View, topologies};
 
 /// Returns true if `to` differs from `from` only by allowing more: shared leases, or permits.
@@ -20,9 +19,10 @@ pub fn only_adds(from: &Topology, to: &Topology) -> bool {
         shared_leases: from.shared_leases,
         ..to.clone()
     };
+    let [before, after] = [from, to].map(|it| SortedLimits::new(&it.permits));
     rest == *from
         && to.shared_leases >= from.shared_leases
-        && prefixes.all(|prefix| to.permits_of(prefix) >= from.permits_of(prefix))
+        && prefixes.all(|prefix| after.permits_of(prefix) >= before.permits_of(prefix))
 }
 
 /// A setting that a program needs its cluster to have.
@@ -71,11 +71,7 @@ impl Addition {
 
 /// Returns the limit that `view` has for exactly `prefix`. A joint view has the lower one (Q1).
 pub fn entry(view: &View, prefix: &str) -> Option<u16> {
-    let limits = topologies(view).map(|topology| {
-        // A view's topologies are in canonical order.
-        let index = (topology.permits).binary_search_by(|it| it.prefix.as_str().cmp(prefix));
-        Some(topology.permits[index.ok()?].permits)
-    });
+    let limits = topologies(view).map(|it| SortedLimits::presorted(&it.permits).entry(prefix));
     limits.min()?
 }
 
@@ -99,7 +95,7 @@ pub struct Additions {
     prefixes: Arc<BTreeSet<String>>,
     missing: BTreeMap<String, Missing>,
     wants_shared_leases: bool,
-    /// The configured limits that the cluster did not have at the connect. An operator may raise the others.
+    /// The configured limits that the cluster did not have at the connect, sorted. An operator may raise the others.
     caps: Arc<[PermitLimit]>,
 }
 
@@ -130,12 +126,15 @@ impl Additions {
     /// Records the `view` that a router with the `configured` topology has connected to.
     pub fn on_connect(&mut self, configured: &Topology, view: &View) {
         let is_cap = |it: &&PermitLimit| entry(view, &it.prefix) != Some(it.permits);
-        self.caps = configured.permits.iter().filter(is_cap).cloned().collect();
+        let mut caps: Vec<_> = configured.permits.iter().filter(is_cap).cloned().collect();
+        caps.sort_by(|a, b| a.prefix.cmp(&b.prefix));
+        self.caps = caps.into();
         // The cluster may have a configured limit's semaphores under a shorter prefix.
+        let stored = SortedLimits::presorted(&view.topology().permits);
         let inherited = self
             .caps
             .iter()
-            .filter_map(|it| longest_match(&view.topology().permits, it.prefix.as_bytes()));
+            .filter_map(|it| stored.longest_match(it.prefix.as_bytes()));
         let needed = configured.permits.iter().chain(inherited);
         Arc::make_mut(&mut self.prefixes).extend(needed.map(|it| it.prefix.clone()));
         self.wants_shared_leases |= configured.shared_leases && view.has_shared_leases();
@@ -150,9 +149,9 @@ impl Additions {
         let mut next = self.clone();
         let is_recreated = view.cluster() != previous.cluster();
         // A force keeps the cluster's name. An operator takes a semaphore away only through a joint view.
+        let stored = SortedLimits::presorted(&view.topology().permits);
         let is_lost = |prefix: &str| {
-            is_recreated
-                || entry(view, prefix).is_none() && view.topology().permits_of(prefix).is_none()
+            is_recreated || entry(view, prefix).is_none() && stored.permits_of(prefix).is_none()
         };
         for PermitLimit { prefix, .. } in &previous.topology().permits {
             // Without a longer prefix that others have added, its semaphores would get the shorter one's limit.
@@ -207,10 +206,14 @@ impl Additions {
 
     fn capped(&self, view: &View, name: &[u8], permits: u16) -> u16 {
         let applies = |cap: &&PermitLimit| {
-            let mut stored = topologies(view).map(|it| longest_match(&it.permits, name));
-            stored.any(|it| it.is_none_or(|it| it.prefix.len() <= cap.prefix.len()))
+            topologies(view).any(|topology| {
+                let stored = SortedLimits::presorted(&topology.permits);
+                let stored = stored.longest_match(name);
+                stored.is_none_or(|it| it.prefix.len() <= cap.prefix.len())
+            })
         };
-        let cap = longest_match(&self.caps, name).filter(applies);
+        let caps = SortedLimits::presorted(&self.caps);
+        let cap = caps.longest_match(name).filter(applies);
         cap.map_or(permits, |it| it.permits.min(permits))
     }
 

@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 
 use crate::membership::configuration::data_loss::OnDataLoss;
 use crate::membership::configuration::shortfall::Shortfall;
+use crate::membership::configuration::sorted_limits::SortedLimits;
 use crate::membership::configuration::topology::{Layout, Node, Override, PermitLimit, Topology};
 use crate::membership::servers::identity::{names_redis_cluster, names_sentinels};
 
@@ -156,18 +157,19 @@ fn add_lower_overrides(file: &mut Topology, from: &Topology, to: &Topology) {
 /// Like [`add_lower_overrides`]. No semaphore at all counts as the lowest number.
 fn add_lower_permits(file: &mut Topology, from: &Topology, to: &Topology) {
     let both = from.permits.iter().chain(&to.permits);
+    let [from, to] = [from, to].map(|it| SortedLimits::new(&it.permits));
     for prefix in both.map(|it| &it.prefix).collect::<BTreeSet<_>>() {
         let Some(permits) = from.permits_of(prefix).min(to.permits_of(prefix)) else {
             continue;
         };
-        let entry = PermitLimit {
-            prefix: prefix.clone(),
-            permits,
-        };
-        let is_listed = from.permits.contains(&entry) || to.permits.contains(&entry);
-        let was_listed = from.permits.iter().any(|it| it.prefix == *prefix);
-        if Some(permits) != file.permits_of(prefix) || is_listed && was_listed {
-            file.permits.push(entry);
+        let is_listed = [&from, &to]
+            .iter()
+            .any(|it| it.entry(prefix) == Some(permits));
+        let was_listed = from.entry(prefix).is_some();
+        let inherited = SortedLimits::presorted(&file.permits).permits_of(prefix);
+        if Some(permits) != inherited || is_listed && was_listed {
+            let prefix = prefix.clone();
+            file.permits.push(PermitLimit { prefix, permits });
         }
     }
 }

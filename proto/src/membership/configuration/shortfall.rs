@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::confusables::trimmed;
 use crate::escape::shell_quote;
+use crate::membership::configuration::sorted_limits::SortedLimits;
 use crate::membership::configuration::topology::{Node, Topology};
 use crate::membership::servers::identity::names_redis_cluster;
 use crate::quorum::majority;
@@ -228,6 +229,7 @@ impl Node {
 /// Returns true if every semaphore of `stored` also exists in `configured`, with no more permits.
 pub(crate) fn keeps_permit_limits(stored: &Topology, configured: &Topology) -> bool {
     let mut limits = stored.permits.iter().chain(&configured.permits);
+    let [stored, configured] = [stored, configured].map(|it| SortedLimits::new(&it.permits));
     limits.all(|limit| {
         let own = configured.permits_of(&limit.prefix);
         let stored = stored.permits_of(&limit.prefix);

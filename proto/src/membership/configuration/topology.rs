@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::confusables::trimmed;
 use crate::lease::{Key, MAX_KEY_BYTES, MAX_PERMITS};
 use crate::membership::configuration::data_loss::OnDataLoss;
+use crate::membership::configuration::sorted_limits::SortedLimits;
 use crate::node::message::ViewId;
 use crate::quorum::MAX_REPLICAS;
 
@@ -260,16 +261,8 @@ impl Topology {
     /// Returns the permit limit of the semaphore `text` from the longest matching prefix, or `None`
     /// if no prefix matches.
     pub fn permits_of(&self, text: impl AsRef<[u8]>) -> Option<u16> {
-        longest_match(&self.permits, text.as_ref()).map(|limit| limit.permits)
+        SortedLimits::new(&self.permits).permits_of(text)
     }
-}
-
-/// Returns the one of `limits` that has the longest prefix of the semaphore `name`.
-pub(crate) fn longest_match<'l>(limits: &'l [PermitLimit], name: &[u8]) -> Option<&'l PermitLimit> {
-    let matching = limits
-        .iter()
-        .filter(|it| name.starts_with(it.prefix.as_bytes()));
-    matching.max_by_key(|it| it.prefix.len())
 }
 
 // Applications see this type in `ringlock::rebalancer`, and do not need these functions.

@@ -17,6 +17,7 @@ use self::document::{ChangeRecord, Document, VersionHeader};
 use crate::escape::for_display;
 use crate::lease::{Counting, FenceRange, Key};
 use crate::membership::configuration::numbering::Numbering;
+use crate::membership::configuration::sorted_limits::SortedLimits;
 use crate::membership::configuration::topology::{
     Layout, Node, RingPosition, Topology, TopologyError,
 };
@@ -495,11 +496,9 @@ impl View {
     /// A joint view uses the lower number: removed permits are no longer granted, and added ones
     /// are not granted yet (Q1).
     pub fn permits(&self, key: &Key) -> Option<u16> {
-        let old = self.topology().permits_of(key.route())?;
-        match self.next() {
-            None => Some(old),
-            Some(next) => next.permits_of(key.route()).map(|new| new.min(old)),
-        }
+        let permits = |it: &Topology| SortedLimits::presorted(&it.permits).permits_of(key.route());
+        // `None` is less than any number.
+        topologies(self).map(permits).min()?
     }
 
     /// Returns the nodes that hold `key`.

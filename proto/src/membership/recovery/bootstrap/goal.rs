@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::membership::configuration::data_loss::OnDataLoss;
 use crate::membership::configuration::shortfall::{Shortfall, keeps_permit_limits};
+use crate::membership::configuration::sorted_limits::SortedLimits;
 use crate::membership::configuration::topology::{Node, PermitLimit, Topology};
 use crate::membership::configuration::view::{View, topologies};
 use crate::membership::recovery::foreign_views::{Conflict, ForeignViews};
@@ -155,19 +156,13 @@ impl Goal {
     /// Lowers each number of permits to the `configured` one. Where the goal's view may be
     /// outdated, either may be the current number, and the lower one is safe.
     pub fn limit_permits(&mut self, configured: &Topology) {
-        let stored = self.topology.clone();
+        let stored = self.topology.permits.clone();
+        let [stored, own] = [&stored, &configured.permits].map(|it| SortedLimits::new(it));
+        let is_new = |it: &&PermitLimit| stored.entry(&it.prefix).is_none();
         let limits = &mut self.topology.permits;
-        let is_stored =
-            |own: &&PermitLimit| stored.permits.iter().any(|it| it.prefix == own.prefix);
-        limits.extend(
-            configured
-                .permits
-                .iter()
-                .filter(|own| !is_stored(own))
-                .cloned(),
-        );
+        limits.extend(configured.permits.iter().filter(is_new).cloned());
         for limit in limits {
-            let counts = [&stored, configured].map(|it| it.permits_of(&limit.prefix));
+            let counts = [&stored, &own].map(|it| it.permits_of(&limit.prefix));
             limit.permits = counts.into_iter().flatten().min().unwrap_or(limit.permits);
         }
         self.topology = self.topology.clone().canonical();
