@@ -9,6 +9,8 @@
     reason = "a failed benchmark stops"
 )]
 
+mod blocking;
+mod busy_thread;
 mod locks;
 mod passing;
 mod permits;
@@ -20,16 +22,19 @@ use std::time::Duration;
 use ringlock::{Init, Router, RouterBuilder};
 use ringlock_servers::process::{ServerProcess, free_port};
 use ringlock_servers::proxy::{Mode, Proxy};
+use tokio::runtime::Runtime;
 
-use crate::throughput::Pattern::{self, Contended, Guards, SelectsOnLost, Stream, Tasks, Yields};
+use crate::throughput::Pattern::{
+    self, Contended, Guards, SelectsOnLost, Stream, StreamInMain, Tasks, Yields,
+};
 
 const HOST: &str = "127.0.0.1";
 
 /// The variable that makes a turn use `on_current_runtime`.
 const ON_CURRENT_RUNTIME: &str = "RINGLOCK_BENCH_CURRENT_RUNTIME";
 
-/// The variable that makes a turn use [`Tasks`] instead of its scene's pattern.
-const SEPARATE_TASKS: &str = "RINGLOCK_BENCH_SEPARATE_TASKS";
+/// The variable that makes a turn measure its scene's [reference](Load::reference).
+const REFERENCE: &str = "RINGLOCK_BENCH_REFERENCE";
 
 #[derive(Clone, Copy)]
 enum Load {
@@ -37,6 +42,9 @@ enum Load {
     Scope(Pattern, usize),
     /// This many calls in flight, each on one server.
     Sharded(Pattern, usize),
+    SmallStreams,
+    BlockingMany,
+    BlockingWait,
     Wait,
     Idle,
     Leases,
@@ -50,11 +58,24 @@ enum Load {
     Passing,
 }
 
+impl Load {
+    /// Names the way to do the same work that this load should be as fast as.
+    fn reference(self) -> Option<&'static str> {
+        match self {
+            Self::Scope(Tasks, _) | Self::Sharded(Tasks, _) => None,
+            Self::Scope(..) | Self::Sharded(..) | Self::SmallStreams => Some("separate tasks"),
+            Self::BlockingMany => Some("async"),
+            Self::BlockingWait => Some("its own connection"),
+            _ => None,
+        }
+    }
+}
+
 /// The units of the scenes that measure throughput.
 const RATE: &str = "locks/s, µs of client CPU per lock";
 
 /// The name, the units, the servers, the rounds and the load of each scene.
-const SCENES: [(&str, &str, usize, usize, Load); 23] = [
+const SCENES: [(&str, &str, usize, usize, Load); 27] = [
     ("scope-1", RATE, 1, 7, Load::Scope(Tasks, 1)),
     ("scope-16", RATE, 1, 7, Load::Scope(Tasks, 16)),
     ("scope-256", RATE, 1, 7, Load::Scope(Tasks, 256)),
@@ -65,6 +86,16 @@ const SCENES: [(&str, &str, usize, usize, Load); 23] = [
     ("stream-256", RATE, 1, 7, Load::Scope(Stream, 256)),
     ("stream-quorum", RATE, 3, 5, Load::Scope(Stream, 256)),
     ("stream-sharded", RATE, 5, 5, Load::Sharded(Stream, 256)),
+    ("stream-main", RATE, 1, 7, Load::Scope(StreamInMain, 256)),
+    (
+        "stream-small",
+        "locks/s, p99 in µs",
+        1,
+        7,
+        Load::SmallStreams,
+    ),
+    ("blocking-many", "keys/s", 1, 7, Load::BlockingMany),
+    ("blocking-wait", "µs", 1, 7, Load::BlockingWait),
     ("lost-256", RATE, 1, 7, Load::Scope(SelectsOnLost, 256)),
     ("yield-256", RATE, 1, 7, Load::Scope(Yields, 256)),
     ("guard-256", RATE, 1, 7, Load::Scope(Guards, 256)),
@@ -131,10 +162,7 @@ fn compare(earlier: &str, latest: &str, wanted: &[String]) {
         if matches!(load, Load::Scope(..) | Load::Sharded(..) | Load::Wait) {
             contenders.push(("on_current_runtime", latest, Some(ON_CURRENT_RUNTIME)));
         }
-        let has_pattern = matches!(load, Load::Scope(it, _) | Load::Sharded(it, _) if it != Tasks);
-        if has_pattern {
-            contenders.push(("separate tasks", latest, Some(SEPARATE_TASKS)));
-        }
+        contenders.extend(load.reference().map(|it| (it, latest, Some(REFERENCE))));
         let mut outputs = vec![Vec::new(); contenders.len()];
         for round in 0..rounds {
             for index in (0..contenders.len()).map(|it| (it + round) % contenders.len()) {
@@ -154,8 +182,12 @@ fn compare(earlier: &str, latest: &str, wanted: &[String]) {
                 print_row(name, own, &outputs[0]);
             }
         }
-        if has_pattern {
-            print_row("this against tasks", &outputs[1], &outputs[3]);
+        if load.reference().is_some() {
+            print_row(
+                "this against that",
+                &outputs[1],
+                &outputs[outputs.len() - 1],
+            );
         }
     }
 }
@@ -203,30 +235,44 @@ fn turn(mut command: Command, servers: usize, load: Load) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-#[tokio::main(worker_threads = 2)]
-async fn measure(load: Load, urls: &[String]) -> Vec<f64> {
-    let connect = async || builder(urls).connect().await.unwrap();
-    let pattern = |own| std::env::var_os(SEPARATE_TASKS).map_or(own, |_| Tasks);
+fn measure(load: Load, urls: &[String]) -> Vec<f64> {
+    let is_reference = std::env::var_os(REFERENCE).is_some();
+    let pattern = |own| if is_reference { Tasks } else { own };
+    let connect = async |replicas| builder(urls).replicas(replicas).connect().await.unwrap();
+    let throughput = |own, calls, replicas| {
+        runtime().block_on(async {
+            throughput::measure(connect(replicas).await, pattern(own), calls).await
+        })
+    };
     vec![match load {
-        Load::Scope(own, calls) => {
-            let router = builder(urls).replicas(urls.len()).connect().await.unwrap();
-            return throughput::measure(router, pattern(own), calls).await;
+        Load::Scope(own, calls) => return throughput(own, calls, urls.len()),
+        Load::Sharded(own, calls) => return throughput(own, calls, 1),
+        Load::SmallStreams => {
+            return busy_thread::measure(builder(urls), if is_reference { 1 } else { 4 });
         }
-        Load::Sharded(own, calls) => {
-            return throughput::measure(connect().await, pattern(own), calls).await;
-        }
-        Load::Wait => tokio::spawn(locks::median_wait(connect().await))
-            .await
-            .unwrap(),
-        Load::Idle => locks::idle_wake_ups(connect().await).await,
-        Load::Leases => locks::leases_kept(connect().await).await,
-        Load::Saturation { routers } => permits::share_in_use(urls, routers).await,
-        Load::Burst { routers } => permits::recovery_time(urls, routers).await,
+        Load::BlockingMany if is_reference => blocking::many_async(builder(urls)),
+        Load::BlockingMany => blocking::many(builder(urls)),
+        Load::BlockingWait if is_reference => blocking::wait_on_own_connection(&urls[0]),
+        Load::BlockingWait => blocking::wait(builder(urls)),
+        Load::Wait => runtime().block_on(async {
+            tokio::spawn(locks::median_wait(connect(1).await))
+                .await
+                .unwrap()
+        }),
+        Load::Idle => runtime().block_on(async { locks::idle_wake_ups(connect(1).await).await }),
+        Load::Leases => runtime().block_on(async { locks::leases_kept(connect(1).await).await }),
+        Load::Saturation { routers } => runtime().block_on(permits::share_in_use(urls, routers)),
+        Load::Burst { routers } => runtime().block_on(permits::recovery_time(urls, routers)),
         Load::Passing => {
-            passing::report(urls).await;
+            runtime().block_on(passing::report(urls));
             return Vec::new();
         }
     }]
+}
+
+fn runtime() -> Runtime {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.worker_threads(2).enable_all().build().unwrap()
 }
 
 fn builder(urls: &[String]) -> RouterBuilder {

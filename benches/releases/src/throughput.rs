@@ -22,6 +22,8 @@ pub(crate) enum Pattern {
     Tasks,
     /// One task, whose calls run in `buffer_unordered`.
     Stream,
+    /// Like `Stream`, in the future of `main` instead of a task.
+    StreamInMain,
     /// Like `Tasks`, and the work is selected against `lost()`.
     SelectsOnLost,
     /// Like `Tasks`, and the work yields once, so that the scope watches its lease.
@@ -89,6 +91,11 @@ impl Run {
         scope.await.unwrap();
     }
 
+    async fn stream(self: Arc<Self>, calls: usize) {
+        let locks = stream::iter(self.numbers(0, 1)).map(|it| self.lock(it));
+        locks.buffer_unordered(calls).collect().await
+    }
+
     fn grants(&self) -> u64 {
         self.resources
             .iter()
@@ -117,12 +124,8 @@ pub(crate) async fn measure(router: Router, pattern: Pattern, calls: usize) -> V
     });
     let mut callers = JoinSet::new();
     if pattern == Pattern::Stream {
-        let run = Arc::clone(&run);
-        callers.spawn(async move {
-            let locks = stream::iter(run.numbers(0, 1)).map(|it| run.lock(it));
-            locks.buffer_unordered(calls).collect().await
-        });
-    } else {
+        callers.spawn(Arc::clone(&run).stream(calls));
+    } else if pattern != Pattern::StreamInMain {
         for caller in 0..calls {
             let run = Arc::clone(&run);
             callers.spawn(async move {
@@ -137,7 +140,13 @@ pub(crate) async fn measure(router: Router, pattern: Pattern, calls: usize) -> V
         let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime));
         (Instant::now(), cpu.unwrap(), run.grants())
     };
-    let (first, last) = (sample(run.end - TURN).await, sample(run.end).await);
+    let samples = async { (sample(run.end - TURN).await, sample(run.end).await) };
+    let in_main = async {
+        if pattern == Pattern::StreamInMain {
+            Arc::clone(&run).stream(calls).await;
+        }
+    };
+    let ((first, last), ()) = tokio::join!(samples, in_main);
     callers.join_all().await;
     assert_eq!(
         run.router.stats().granted,
