@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::lease::{Key, MAX_PERMITS};
-use crate::membership::configuration::sorted_limits::SortedLimits;
+use crate::membership::configuration::permit_limits::SortedLimits;
 use crate::membership::configuration::topology::{PermitLimit, Topology, TopologyError};
 use crate::membership::configuration::view::{View, topologies};
 

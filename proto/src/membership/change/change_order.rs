@@ -18,8 +18,8 @@ mod tests;
 use std::collections::BTreeSet;
 
 use crate::membership::configuration::data_loss::OnDataLoss;
+use crate::membership::configuration::permit_limits::SortedLimits;
 use crate::membership::configuration::shortfall::Shortfall;
-use crate::membership::configuration::sorted_limits::SortedLimits;
 use crate::membership::configuration::topology::{Layout, Node, Override, PermitLimit, Topology};
 use crate::membership::servers::identity::{names_redis_cluster, names_sentinels};
 

@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::confusables::trimmed;
 use crate::escape::shell_quote;
-use crate::membership::configuration::sorted_limits::SortedLimits;
+use crate::membership::configuration::permit_limits::SortedLimits;
 use crate::membership::configuration::topology::{Node, Topology};
 use crate::membership::servers::identity::names_redis_cluster;
 use crate::quorum::majority;

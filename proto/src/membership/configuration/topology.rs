@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::confusables::trimmed;
 use crate::lease::{Key, MAX_KEY_BYTES, MAX_PERMITS};
 use crate::membership::configuration::data_loss::OnDataLoss;
-use crate::membership::configuration::sorted_limits::SortedLimits;
+pub use crate::membership::configuration::permit_limits::PermitLimit;
+use crate::membership::configuration::permit_limits::SortedLimits;
 use crate::node::message::ViewId;
 use crate::quorum::MAX_REPLICAS;
 
@@ -46,16 +47,6 @@ pub struct Override {
     pub prefix: String,
     /// The replica count for matching keys.
     pub replicas: usize,
-}
-
-/// How many permits each semaphore with a certain prefix has.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PermitLimit {
-    /// The prefix of the semaphores' keys. The longest matching prefix applies.
-    pub prefix: String,
-    /// The number of permits per semaphore, from 1 to [`MAX_PERMITS`].
-    pub permits: u16,
 }
 
 /// The nodes and settings that all routers of a cluster must agree on.

@@ -17,7 +17,7 @@ use self::document::{ChangeRecord, Document, VersionHeader};
 use crate::escape::for_display;
 use crate::lease::{Counting, FenceRange, Key};
 use crate::membership::configuration::numbering::Numbering;
-use crate::membership::configuration::sorted_limits::SortedLimits;
+use crate::membership::configuration::permit_limits::SortedLimits;
 use crate::membership::configuration::topology::{
     Layout, Node, RingPosition, Topology, TopologyError,
 };

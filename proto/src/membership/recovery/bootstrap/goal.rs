@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::membership::configuration::data_loss::OnDataLoss;
+use crate::membership::configuration::permit_limits::SortedLimits;
 use crate::membership::configuration::shortfall::{Shortfall, keeps_permit_limits};
-use crate::membership::configuration::sorted_limits::SortedLimits;
 use crate::membership::configuration::topology::{Node, PermitLimit, Topology};
 use crate::membership::configuration::view::{View, topologies};
 use crate::membership::recovery::foreign_views::{Conflict, ForeignViews};

@@ -1,8 +1,18 @@
-//! Finds the permit limit of a semaphore among thousands, by binary search.
+//! Permit limits, and the search for a semaphore's limit among thousands.
 
 use std::borrow::Cow;
 
-use crate::membership::configuration::topology::PermitLimit;
+use serde::{Deserialize, Serialize};
+
+/// How many permits each semaphore with a certain prefix has.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PermitLimit {
+    /// The prefix of the semaphores' keys. The longest matching prefix applies.
+    pub prefix: String,
+    /// The number of permits per semaphore, from 1 to [`MAX_PERMITS`](crate::lease::MAX_PERMITS).
+    pub permits: u16,
+}
 
 /// Permit limits in the order of their prefixes.
 pub(crate) struct SortedLimits<'l>(Cow<'l, [PermitLimit]>);
