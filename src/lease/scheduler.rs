@@ -140,7 +140,12 @@ struct TimerQueue(BTreeMap<Instant, Vec<Arc<dyn Due>>>);
 
 impl TimerQueue {
     fn add(&mut self, due: Instant, item: Arc<dyn Due>) {
-        self.0.entry(due).or_default().push(item);
+        let items = self.0.entry(due).or_default();
+        if items.len() == items.capacity() {
+            // Doubling would leave up to 16 unused bytes for each lease.
+            items.reserve_exact(items.len() / 8 + 4);
+        }
+        items.push(item);
     }
 
     /// Returns when the next item is due.
