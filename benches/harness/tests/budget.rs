@@ -106,6 +106,9 @@ const SPAWNED_TASKS: f64 = 0.5;
 
 const BURST_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The scheduler collects new timers every two seconds.
+const COLLECTION_TIMEOUT: Duration = Duration::from_secs(3);
+
 // One test: the allocator and the numbers of tasks count for the whole process.
 #[test]
 #[ignore = "needs an idle machine: scripts/check.sh"]
@@ -187,7 +190,12 @@ async fn at_rest() -> (usize, usize) {
     for key in 0..COUNTED_AT_REST {
         guards.push(hold(&router, &format!("lock:{key:08}")).await);
     }
-    let lease = each(&region) + size_of::<ringlock::Guard>();
+    // The newest timers take more room, until the scheduler collects them.
+    let (mut lease, began) = (usize::MAX, std::time::Instant::now());
+    while lease > LEASE_BYTES && began.elapsed() < COLLECTION_TIMEOUT {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        lease = each(&region) + size_of::<ringlock::Guard>();
+    }
     let mut waiters = Vec::with_capacity(COUNTED_AT_REST);
     let mut context = Context::from_waker(Waker::noop());
     let region = Region::new(ALLOCATOR);
