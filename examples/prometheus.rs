@@ -63,7 +63,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// Acquires locks and simulates work in a loop. Every fourth iteration uses a key that all callers
 /// contend for.
 async fn call(router: Router, caller: u64) {
-    for turn in caller.. {
+    for turn in caller..=u64::MAX {
         let key = match turn % 4 {
             0 => 0,
             _ => (turn * 7919 + caller) % 200,

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks what adding ringlock does to an application's build and to its TLS, for the combinations
-# of features in docs/guide/reference.md. The conflicts listed there must still fail, so that
+# of features in docs/guide/reference.md. The conflict described there must still fail, so that
 # the guide stays true.
 #
 #   scripts/coexistence.sh quick    type-checks the crate `redis` and compares rustls's providers
@@ -52,13 +52,11 @@ runs() {
     SSL_CERT_FILE=$server_ca timeout 60 "$CARGO_TARGET_DIR/debug/application"
 }
 
-missing_method='missing.*connect_tcp_tls'
-
 # check_redis rustls|native-tls
 check_redis() {
   expect ok default "tokio-$1-comp" - redis_compiles
   expect ok redis-1-blocking "tls-$1" - redis_compiles
-  expect "$missing_method" default "tls-$1" - redis_compiles
+  expect ok default "tls-$1" - redis_compiles
 }
 
 quick() {
@@ -94,14 +92,14 @@ run() {
     expect ok default,tls "smol-$tls-comp,tokio-$tls-comp" - runs rediss rediss smol
     expect ok redis-1-blocking,tls "tls-$tls" - runs rediss rediss blocking
     expect ok redis-1-blocking,tls "smol-$tls-comp" - runs rediss rediss smol
-    expect "$missing_method" default,tls "tls-$tls" - redis_compiles
-    expect "$missing_method" default,tls "smol-$tls-comp" - redis_compiles
+    expect ok default,tls "tls-$tls" - runs rediss rediss blocking
+    expect ok default,tls "smol-$tls-comp" - runs rediss rediss smol
   done
   check_redis native-tls
   for tls in rustls native-tls; do
     expect ok redis-1-blocking "smol-$tls-comp" - redis_compiles
     expect ok default "smol-$tls-comp,tokio-$tls-comp" - redis_compiles
-    expect "$missing_method" default "smol-$tls-comp" - redis_compiles
+    expect ok default "smol-$tls-comp" - redis_compiles
   done
 }
 

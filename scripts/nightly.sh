@@ -17,13 +17,13 @@ stages=(
 )
 
 stage_minimum-rust() {
-  local version toolchain
+  local version
   version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-  toolchain=$PWD/target/tools/rust-$version
-  unpack_conda_package "rust=$version" "$toolchain"
-  export PATH="$toolchain/bin:$PATH" CARGO_TARGET_DIR=target/minimum-rust
-  rustc --version | grep "^rustc $version"
-  RUSTFLAGS="-C linker=cc" cargo check --locked --package ringlock --package ringlock-bench --all-features
+  if ! rustc --version | grep "^rustc $version\."; then
+    rustup toolchain install --no-self-update --profile minimal "$version"
+    export RUSTUP_TOOLCHAIN=$version
+  fi
+  CARGO_TARGET_DIR=target/minimum-rust cargo check --locked --package ringlock --package ringlock-bench --all-features
 }
 
 # Each feature alone, as a user's project has it.

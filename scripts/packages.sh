@@ -37,8 +37,7 @@ unpack_python_package() {
   mv "$2.part" "$2"
 }
 
-# unpack_conda_package PACKAGE FOLDER [ARGUMENT]...: installs it there from conda-forge, once,
-# with what it needs. Further arguments go to micromamba.
+# unpack_conda_package PACKAGE FOLDER: installs it there from conda-forge, once, with what it needs.
 unpack_conda_package() {
   [ ! -d "$2" ] || return 0
   command -v micromamba >/dev/null ||
@@ -47,7 +46,7 @@ unpack_conda_package() {
   mkdir -p target/conda
   # Its caches and its list of environments stay below target/ too.
   HOME=$PWD/target/conda MAMBA_ROOT_PREFIX=$PWD/target/conda \
-    micromamba create -y -q -p "$2.part" -c conda-forge "$1" "${@:3}" >&2 || return
+    micromamba create -y -q -p "$2.part" -c conda-forge "$1" >&2 || return
   mv "$2.part" "$2"
 }
 
@@ -115,7 +114,8 @@ install_test_programs() {
   if ! command -v initdb >/dev/null && ! ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1; then
     install_package postgresql "postgresql-server postgresql" "postgresql postgresql-client" postgresql
   fi
-  command -v node >/dev/null || install_package nodejs nodejs nodejs node
+  node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' ||
+    { echo "Node.js 26 or later is not on the PATH: install it" >&2; return 1; }
   RINGLOCK_VALKEY_SERVER=${RINGLOCK_VALKEY_SERVER:-$(scripts/server.sh valkey)}
   RINGLOCK_REDIS_62_SERVER=${RINGLOCK_REDIS_62_SERVER:-$(scripts/server.sh redis-6.2)}
   RINGLOCK_REDIS_8_SERVER=${RINGLOCK_REDIS_8_SERVER:-$(scripts/server.sh redis-8)}

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Installs lock libraries of other languages below target/peers, once, for
-# the scenes `restarts` and `limits`: redis-py by pip and, where node is
+# the scenes `restarts` and `limits`: redis-py by pip and, where Node.js 26 is
 # installed, node-redlock and redis-semaphore by npm.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-redis_py='redis[hiredis]==8.1.0'
+redis_py='redis[hiredis]==8.2.1'
 # The last release of 4 is older; this one sends fewer commands and is faster.
 redlock=redlock@5.0.0-beta.2
-ioredis=ioredis@5
+ioredis=ioredis@6
 semaphore=redis-semaphore@5.8.0
 
 home="$PWD/target/peers"

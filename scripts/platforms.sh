@@ -6,43 +6,20 @@
 #   scripts/platforms.sh macos      type-checks it for aarch64-apple-darwin
 #   scripts/platforms.sh wine       links an application for Windows, and takes a lock under Wine
 #
-# A standard library that rustup has not installed comes from conda-forge, and is kept below
-# target/.
+# rustup installs a standard library that is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/packages.sh
 . scripts/application.sh
 
-toolchains=$PWD/target/toolchains
 export CARGO_TARGET_DIR=$PWD/target/platforms
 # Not `tls`: the build script of ring needs a C compiler for the target.
 features=metrics,test-util,tls-no-provider,uuid
-# conda-forge does not have the standard library for macOS in every version.
-macos_rust=1.94.0
+flags=()
 
-has_std() { [ -d "$(rustc --print target-libdir --target "$1")" ]; }
-
-use_windows_std() {
-  target=x86_64-pc-windows-msvc
-  flags=()
-  if ! has_std $target; then
-    local package
-    package=rust-std-$target=$(rustc --version | cut -d' ' -f2)
-    unpack_conda_package "$package" "$toolchains/$package" --no-deps ||
-      { echo "without $package from conda-forge, run: rustup target add $target" >&2; exit 1; }
-    flags=(--sysroot "$toolchains/$package")
-  fi
-}
-
-use_macos_std() {
-  target=aarch64-apple-darwin
-  flags=()
-  if ! has_std $target; then
-    local toolchain=$toolchains/rust-$macos_rust-$target
-    unpack_conda_package "rust=$macos_rust" "$toolchain" "rust-std-$target=$macos_rust" ||
-      { echo "without Rust $macos_rust from conda-forge, run: rustup target add $target" >&2; exit 1; }
-    export PATH=$toolchain/bin:$PATH
-  fi
+use_target() {
+  target=$1
+  [ -d "$(rustc --print target-libdir --target "$target")" ] || rustup target add "$target"
 }
 
 # With --target, these flags do not apply to build scripts and macros.
@@ -54,13 +31,13 @@ export_flags() {
 check() {
   flags+=(--deny warnings)
   export_flags
-  cargo check --package ringlock --lib --target $target
-  cargo check --package ringlock --lib --target $target --features $features
+  cargo check --package ringlock --lib --target "$target"
+  cargo check --package ringlock --lib --target "$target" --features $features
 }
 
 check_cli_error() {
   local output
-  if output=$(cargo check --package ringlock --target $target --features cli 2>&1) ||
+  if output=$(cargo check --package ringlock --target "$target" --features cli 2>&1) ||
     ! grep -q 'CLI needs a Unix system' <<<"$output"; then
     printf '%s\nthe CLI must refuse to build for Windows, with its own message\n' "$output" >&2
     exit 1
@@ -93,7 +70,7 @@ run_under_wine() {
   use_mingw_libraries
   export_flags
   write_application default default -
-  application_cargo build --target $target --features blocking-client,tokio-client
+  application_cargo build --target "$target" --features blocking-client,tokio-client
   $gcc -shared -o "$directory/bcryptprimitives.dll" tests/compatibility/process_prng.c
 
   start_server
@@ -107,9 +84,9 @@ run_under_wine() {
 }
 
 case "${1:-}" in
-  windows) use_windows_std; check ;;
-  cli) use_windows_std; flags+=(--deny warnings); export_flags; check_cli_error ;;
-  macos) use_macos_std; check ;;
-  wine) use_windows_std; run_under_wine ;;
+  windows) use_target x86_64-pc-windows-msvc; check ;;
+  cli) use_target x86_64-pc-windows-msvc; flags+=(--deny warnings); export_flags; check_cli_error ;;
+  macos) use_target aarch64-apple-darwin; check ;;
+  wine) use_target x86_64-pc-windows-msvc; run_under_wine ;;
   *) echo "usage: scripts/platforms.sh windows|cli|macos|wine" >&2; exit 2 ;;
 esac

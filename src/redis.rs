@@ -59,13 +59,13 @@ use crate::proto::lease::Fence;
 
 /// The default TTL of a fence key: 30 days after its last use. A holder that is paused for longer
 /// can make a stale write.
-pub const DEFAULT_FENCE_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
+pub const DEFAULT_FENCE_TTL: Duration = Duration::from_hours(30 * 24);
 
 /// The shortest TTL of a fence key. Processes and virtual machines are paused for minutes.
-const MIN_FENCE_TTL: Duration = Duration::from_secs(3600);
+const MIN_FENCE_TTL: Duration = Duration::from_hours(1);
 
 /// The longest TTL of a fence key: 100 years.
-const MAX_FENCE_TTL: Duration = Duration::from_secs(36_525 * 24 * 3600);
+const MAX_FENCE_TTL: Duration = Duration::from_hours(36_525 * 24);
 
 /// Commands that can be bound to a fencing token.
 pub trait Fenced {

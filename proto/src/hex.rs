@@ -7,9 +7,9 @@ pub(crate) const DIGITS: usize = 32;
 /// Returns the lower-case digits of `number`.
 pub(crate) fn digits(number: u128) -> [u8; DIGITS] {
     let mut digits = [0; DIGITS];
-    for (part, out) in digits.chunks_exact_mut(8).enumerate() {
+    for (part, out) in digits.as_chunks_mut().0.iter_mut().enumerate() {
         let part = (number >> (96 - 32 * part)) as u32;
-        out.copy_from_slice(&encode_u32(part).to_be_bytes());
+        *out = encode_u32(part).to_be_bytes();
     }
     digits
 }

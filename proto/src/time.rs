@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn time_elapsed_on_a_slewed_clock_has_elapsed_on_all() {
-        let hour = Duration::from_secs(3_600);
+        let hour = Duration::from_hours(1);
         let passed = certainly_passed(with_slew_margin(hour));
         assert_eq!(passed, hour - drift(hour));
         assert_eq!(certainly_passed(Duration::from_millis(1)), Duration::ZERO);

@@ -488,7 +488,7 @@ impl<H: Expires> LocalQueue<H> {
             let holder = queue.holder.upgrade()?;
             let is_meant = is_meant(&holder);
             drop(shard);
-            return Some(holder).filter(|_| is_meant);
+            return is_meant.then_some(holder);
         };
         if is_meant(idle) {
             let idle = entry.remove().idle;

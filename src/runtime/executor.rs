@@ -4,6 +4,7 @@
 //! changes do not depend on the application's runtime. All routers share those threads, so nothing
 //! may block there: such work goes to a [helper](super::helper).
 
+use std::mem::DropGuard;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -122,7 +123,7 @@ impl Executor {
         on_end: impl FnOnce() + Send + 'static,
     ) {
         // The fields are dropped in order, so the callback runs when the work is gone.
-        let task = (Box::pin(work), scopeguard::guard((), |()| on_end()));
+        let task = (Box::pin(work), DropGuard::new((), |()| on_end()));
         self.spawn(async move {
             let mut task = task;
             task.0.as_mut().await;

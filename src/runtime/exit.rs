@@ -6,6 +6,7 @@
 //! One runtime at a time waits: the one that has created the router, or else the next one that uses it.
 
 use std::cell::RefCell;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -91,7 +92,7 @@ impl ExitWork {
             return;
         }
         let (origin, is_awaited) = (ProcessOrigin::current(), Arc::clone(&self.is_awaited));
-        let mut work = scopeguard::guard(work, move |work| {
+        let mut work = DropGuard::new(work, move |work| {
             if !origin.is_forked_child() && work.list.has_changed().is_ok() {
                 // First, so that no guard on another worker relies on a wait that is about to end.
                 is_awaited.store(false, SeqCst);

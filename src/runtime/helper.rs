@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 use std::io;
+use std::mem::DropGuard;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak, mpsc};
@@ -33,7 +34,7 @@ pub(crate) fn must_not_block() -> bool {
 /// that hold a mutex which those threads need.
 #[inline]
 pub(crate) fn without_blocking<T>(work: impl FnOnce() -> T) -> T {
-    let _restore = scopeguard::guard(MUST_NOT_BLOCK.replace(true), |it| MUST_NOT_BLOCK.set(it));
+    let _restore = DropGuard::new(MUST_NOT_BLOCK.replace(true), |it| MUST_NOT_BLOCK.set(it));
     work()
 }
 

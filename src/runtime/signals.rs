@@ -32,7 +32,7 @@ impl Mask {
     pub(super) fn apply_during<T>(&self, work: impl FnOnce() -> T) -> T {
         #[cfg(unix)]
         let _restore = (self.0.thread_swap_mask(SigmaskHow::SIG_SETMASK))
-            .map(|before| scopeguard::guard(before, |it| _ = it.thread_set_mask()));
+            .map(|before| std::mem::DropGuard::new(before, |it| _ = it.thread_set_mask()));
         work()
     }
 }

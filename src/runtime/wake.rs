@@ -14,6 +14,7 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::mem::replace;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -167,7 +168,7 @@ impl Relay {
         };
         BATCH.with_borrow_mut(|it| it.0 = Some(audience));
         // The batch ends even in a panic, because other routers share the thread.
-        scopeguard::defer!(BATCH.with_borrow_mut(|it| it.0 = None));
+        let _end = DropGuard::new((), |()| BATCH.with_borrow_mut(|it| it.0 = None));
         deliver();
         if BATCH.with_borrow(|it| it.1.len() == 0) {
             return;

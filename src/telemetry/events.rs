@@ -3,6 +3,7 @@
 //! documents them. Without a subscriber nothing is formatted.
 
 use std::fmt::{self, Write};
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
@@ -451,7 +452,7 @@ pub(crate) async fn traced<T>(
     fence: impl FnOnce(&T) -> Option<Fence>,
 ) -> Result<T, Error> {
     // The outcome is recorded also if the call is dropped.
-    let mut ending = scopeguard::guard((span, Outcome::Abandoned), |(span, outcome)| {
+    let mut ending = DropGuard::new((span, Outcome::Abandoned), |(span, outcome)| {
         span.record("outcome", outcome.label());
     });
     let (span, outcome) = &mut *ending;

@@ -1,5 +1,6 @@
 //! Counts of a router's operations, and the most contended keys.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -242,7 +243,7 @@ impl LiveCount {
     /// Increments the gauge until the returned guard is dropped.
     pub(crate) fn enter(&self) -> impl Drop {
         self.increment();
-        scopeguard::guard(self, Self::decrement)
+        DropGuard::new(self, Self::decrement)
     }
 
     pub(crate) fn level(&self) -> u64 {

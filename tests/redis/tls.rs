@@ -502,6 +502,7 @@ async fn the_last_certificates_are_used_while_their_volume_stalls() {
 async fn a_service_that_hides_its_identity_works_over_tls() {
     let authority = Authority::new();
     let (certificate, key) = authority.sign("server", LOOPBACK, Term::Running);
+    #[allow(deprecated, reason = "the only provider in this build")]
     let provider = tokio_rustls::rustls::crypto::ring::default_provider();
     let config = ServerConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()

@@ -58,6 +58,7 @@ pub fn run_bench(peers: &'static [Peer]) -> ExitCode {
 
 fn main(peers: &'static [Peer], is_program: bool) -> ExitCode {
     // The `redis` crate panics if its dependencies enable no provider, or two.
+    #[allow(deprecated, reason = "the same provider as ringlock's")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     if std::env::args_os()
         .nth(1)

@@ -50,7 +50,7 @@ async fn row(
         routers.push(builder.connect().await.unwrap());
     }
     let promise = 3 * hold + Duration::from_secs(1);
-    let small_wait = Some(promise).filter(|_| !is_default);
+    let small_wait = (!is_default).then_some(promise);
     let start = |index| {
         let semaphore = routers
             .iter()

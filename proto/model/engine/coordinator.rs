@@ -135,8 +135,8 @@ fn transition(
     }
     if model.scenario.is_prepared {
         let long_ago = mutations::coordinator_clock(0) - LONG_AGO;
-        for spare in model.scenario.nodes..world.nodes.len() {
-            let status = faults::status(&world.nodes[spare]);
+        for (spare, node) in world.nodes.iter().enumerate().skip(model.scenario.nodes) {
+            let status = faults::status(node);
             transition.on_status(long_ago, name(spare), Some(status));
         }
     }

@@ -571,7 +571,7 @@ mod tests {
     }
 
     fn ttl(secs: u64) -> Ttl {
-        let max = Duration::from_secs(3600);
+        let max = Duration::from_hours(1);
         Ttl::new(Duration::from_secs(secs), max).unwrap()
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::time::Instant;
 
 /// A timer is dropped at this age, by a request that names only others.
-const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
+const MAX_AGE: Duration = Duration::from_hours(24);
 
 /// The most timers of a node. Beyond it, the oldest are dropped, which only lengthens a wait.
 const MAX_TIMERS: usize = 1_024;

@@ -21,7 +21,7 @@
 //! - The view was confirmed less than `view_lease` before the attempt began, or since (G6).
 //! - The lease, measured from before the first request, has not yet expired (G7).
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::lease::FenceBlock;
 use crate::node::message::{Answer, Reply, Request};
@@ -56,7 +56,7 @@ pub struct Attempt {
     has_failed: bool,
     /// The counter value of each voter that granted. Up to five voters, which covers the usual
     /// group sizes, need no allocation.
-    counters: SmallVec<[u64; 5]>,
+    counters: SmallVec<u64, 5>,
     floor: u64,
     write_back: Option<WriteBack>,
     pending_probes: usize,
@@ -87,7 +87,7 @@ impl Attempt {
             busy: VoterSet::NONE,
             creating: VoterSet::NONE,
             has_failed: false,
-            counters: smallvec![0; params.placement.nodes().len()],
+            counters: std::iter::repeat_n(0, params.placement.nodes().len()).collect(),
             floor: 0,
             write_back: None,
             pending_probes: 0,

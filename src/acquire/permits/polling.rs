@@ -3,6 +3,7 @@
 //! As for a lock, a router's callers take turns at polling, so their number hardly adds to the load.
 
 use std::collections::HashMap;
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,7 @@ impl Pollers {
     ) -> Result<Vec<Guard>, Error> {
         let id = (call.semaphore.clone(), call.weight);
         let turn = Arc::clone(self.0.lock().entry(id.clone()).or_default());
-        let turn = scopeguard::guard(turn, |turn| {
+        let turn = DropGuard::new(turn, |turn| {
             let mut all = self.0.lock();
             drop(turn);
             if all.get(&id).is_some_and(|it| Arc::strong_count(it) == 1) {

@@ -3,7 +3,6 @@
 mod change;
 pub(crate) mod figures;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -128,7 +127,7 @@ pub(crate) async fn observe(
     config: Config,
     pace: PollOptions,
     mut publish: impl FnMut(Overview),
-) -> Result<Infallible, Failure> {
+) -> Result<!, Failure> {
     let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
     loop {
         // Each iteration observes the servers of one view.

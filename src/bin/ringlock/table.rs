@@ -54,7 +54,7 @@ impl Table {
     /// Renders the table within the `width` of a terminal, if there is one.
     fn fit(&self, width: Option<u16>) -> String {
         let mut table = comfy_table::Table::new();
-        table.load_preset(presets::NOTHING).force_no_tty();
+        table.load_style(presets::NOTHING).force_no_tty();
         if !self.heads.is_empty() {
             table.set_header((self.heads.iter()).map(|it| style(it.to_uppercase()).bold()));
         }

@@ -58,7 +58,7 @@ impl Sharing {
         };
         let opened = self
             .0
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, opened);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, opened);
         opened.is_ok()
     }
 
@@ -82,9 +82,7 @@ impl Sharing {
     /// Adds a reader's guard. Returns false if the lease has no readers left.
     pub(crate) fn join(&self) -> bool {
         let more = |now: u32| (1..GUARDS).contains(&(now & GUARDS)).then(|| now + 1);
-        let joined = self
-            .0
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, more);
+        let joined = self.0.try_update(Ordering::AcqRel, Ordering::Acquire, more);
         joined.is_ok()
     }
 

@@ -77,7 +77,7 @@ impl Tracker {
                 if state.is_closed || !state.unsent.is_empty() || !state.queues.outbox.is_empty() {
                     return !state.is_closed;
                 }
-                Some(state.unavailable_until + backoff).filter(|_| state.is_unreachable)
+                (state.is_unreachable).then_some(state.unavailable_until + backoff)
             };
             if clock::within(retry_at, self.changed.notified())
                 .await

@@ -151,7 +151,7 @@ async fn a_lasting_split_ends_a_try_lock_within_seven_node_timeouts() {
     let router = builder.node_timeout(node_timeout).connect().await.unwrap();
     cluster.memory(2).hang();
     let rivals = async {
-        for random in 1.. {
+        for random in 1..=u128::MAX {
             cluster.memory(0).delete(&Key::new(KEY).unwrap());
             let rival = Token::recallable(random, None, Some(RecallId::from_random(1)));
             plant_in_memory(&cluster, 0, &router, KEY, rival).await;

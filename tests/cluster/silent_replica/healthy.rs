@@ -100,8 +100,8 @@ async fn run(activity: Activity) -> Arc<Counts> {
     if !matches!(activity, Activity::Idle | Activity::ShortJobs) {
         guard = Some(router.acquire("held").await.unwrap());
     }
-    let client = Some(router)
-        .filter(|_| activity != Activity::ShortJobs)
+    let client = (activity != Activity::ShortJobs)
+        .then_some(router)
         .ok_or(url);
     for key in (0..callers).map(|it| format!("key-{it}")) {
         tasks.spawn(lock(

@@ -118,7 +118,7 @@ impl Arrivals {
             let is_counted = started.elapsed() >= RECOVERED_AT;
             for router in routers.by_ref().take(count) {
                 let call = self.call(router.clone(), Arc::clone(ledger));
-                calls.spawn(async move { Some(call.await).filter(|_| is_counted) });
+                calls.spawn(async move { is_counted.then_some(call.await) });
             }
         }
         let mut waits: Vec<_> = calls.join_all().await.into_iter().flatten().collect();

@@ -67,7 +67,7 @@ impl std::fmt::Display for Table {
         }
         let mut table = comfy_table::Table::new();
         let header = self.header.split(", ");
-        table.load_preset(NOTHING).set_header(header);
+        table.load_style(NOTHING).set_header(header);
         for column in table.column_iter_mut().skip(self.left) {
             column.set_cell_alignment(CellAlignment::Right);
         }

@@ -21,7 +21,7 @@ use crate::membership::configuration::view::View;
 use crate::time::Instant;
 
 /// How long a restart, an outage, a change or a dispute is remembered.
-const MEMORY: Duration = Duration::from_secs(3600);
+const MEMORY: Duration = Duration::from_hours(1);
 
 /// Returns how often a router polls while a member is suspected or its keys are moving.
 pub fn poll_interval(view: &View) -> Duration {

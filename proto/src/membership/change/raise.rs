@@ -12,7 +12,7 @@ use crate::membership::configuration::token_clock;
 /// The highest fence that a raise may pass. The top eighth of all fences is left for the cluster to use.
 pub const MAX_RAISED_FENCE: u64 = 7 << 60;
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 /// How far a raise may move the fences beyond those of a cluster that is created now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

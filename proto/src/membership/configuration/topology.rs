@@ -97,7 +97,7 @@ const MIN_FAILOVER_NODES: usize = 3;
 pub const MAX_TEXT: usize = 512;
 
 /// The upper limit for `max_ttl` and `view_lease`, because membership changes wait for both.
-pub const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
+pub const MAX_DURATION: Duration = Duration::from_hours(24);
 
 /// Why a topology is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn a_change_of_the_setting_keeps_the_waits_and_refuses_the_default() {
         let (wait, proceed) = (OnDataLoss::Wait, OnDataLoss::Continue);
-        let long = Duration::from_secs(3600);
+        let long = Duration::from_hours(1);
         for (from, to) in [(wait, proceed), (proceed, wait)] {
             let joint = View::joint(2, topology(from), topology(to), 2, &nonces()).unwrap();
             assert_eq!(exclusion_wait(&joint), exclusion_wait(&stable(wait)));

@@ -1,7 +1,6 @@
 //! `ringlock bench`: executes the separate program `ringlock-bench`, the way `cargo` and `git` run
 //! external subcommands. This keeps the benchmark's dependencies out of the CLI.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt as _;
@@ -82,7 +81,7 @@ fn installed() -> Option<PathBuf> {
         .find(|program| program.is_file())
 }
 
-fn become_program(arguments: &[OsString]) -> Result<Infallible, Failure> {
+fn become_program(arguments: &[OsString]) -> Result<!, Failure> {
     let Some(program) = installed() else {
         let message = format!("{PROGRAM} is neither next to this program nor in PATH");
         return Err(Failure::new(Exit::NotFound, message).next(format!(

@@ -10,7 +10,6 @@ pub(crate) mod supervisor;
 mod tree;
 mod wire;
 
-use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
@@ -345,7 +344,7 @@ async fn run_round(
 }
 
 /// Warns once of each outage of the key's nodes. A candidate would otherwise look like a healthy standby.
-async fn report_outages(options: &Options, router: &Router, output: Output) -> Infallible {
+async fn report_outages(options: &Options, router: &Router, output: Output) -> ! {
     let mut is_reported = false;
     loop {
         tokio::time::sleep(router.view().view_lease() / 2).await;

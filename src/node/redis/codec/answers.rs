@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::edition::Edition;
-use smallvec::smallvec;
 
 use crate::node::redis::codec::capabilities::DeleteIf;
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
@@ -45,7 +44,7 @@ const ROWS: [Row; 5] = [
         editions: &[Edition::System, Edition::Valkey, Edition::Redis8],
         answers: ["$-1", "OWN", "OTHER", WRONG_TYPE],
         means: |answer| {
-            let kind = GroupKind::AcquireCommands(VIEW, smallvec![(FenceCounterId::SINGLE, 1)]);
+            let kind = GroupKind::AcquireCommands(VIEW, [(FenceCounterId::SINGLE, 1)].into());
             read(kind, acquire(), &format!("{answer}:9\r\n$34\r\n{VIEW}\r\n"))
         },
     },
@@ -54,7 +53,7 @@ const ROWS: [Row; 5] = [
         editions: &[Edition::Valkey, Edition::Redis8],
         answers: [":1", ":0", ":0", ":0"],
         means: |answer| {
-            let kind = GroupKind::AcquireTogether(VIEW, smallvec![(FenceCounterId::SINGLE, 1)]);
+            let kind = GroupKind::AcquireTogether(VIEW, [(FenceCounterId::SINGLE, 1)].into());
             read(kind, acquire(), &format!("{answer}:9\r\n$34\r\n{VIEW}\r\n"))
         },
     },

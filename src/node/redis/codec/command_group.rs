@@ -37,7 +37,7 @@ pub(crate) struct CommandGroup {
 }
 
 /// The fence counter increments of a group, one per run of requests with the same counter.
-pub(crate) type CounterIncrements = SmallVec<[(FenceCounterId, u64); 1]>;
+pub(crate) type CounterIncrements = SmallVec<(FenceCounterId, u64), 1>;
 
 /// The kind of a group, which determines its encoding and decoding.
 #[derive(Debug, PartialEq, Eq)]

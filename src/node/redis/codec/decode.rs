@@ -41,7 +41,7 @@ use ReplyAction::Answer as Is;
 type ReadKey = fn(&Request, &mut Replies<'_>) -> Option<Answer>;
 
 /// One action per request of a group, in order. It is too large to move, so decoders fill it in place.
-pub(crate) type Actions = SmallVec<[ReplyAction; 16]>;
+pub(crate) type Actions = SmallVec<ReplyAction, 16>;
 
 /// Checks that a script's reply is a list of `len` that starts with the mark, and returns the rest.
 /// Returns `None` for any other reply.
@@ -191,7 +191,7 @@ fn set(
         values.next()?;
     }
     // The counts before and after each slot's requests.
-    let mut counts: SmallVec<[(u64, u64); 16]> = SmallVec::with_capacity(slots.len());
+    let mut counts: SmallVec<(u64, u64), 16> = SmallVec::with_capacity(slots.len());
     for (_, taken) in slots {
         let last = match values.next()? {
             Value::Int(last) => u64::try_from(last).ok()?,
@@ -352,8 +352,6 @@ pub(super) fn served(text: &[u8]) -> Option<Option<ViewId>> {
 mod tests {
     use std::time::Duration;
 
-    use smallvec::smallvec;
-
     use super::*;
     use crate::node::redis::codec::capabilities::DeleteIf;
     use crate::node::redis::codec::command_group::CounterIncrements;
@@ -396,7 +394,7 @@ mod tests {
             floor: 0,
             count: 1,
         };
-        let kind = GroupKind::AcquireTogether(VIEW, smallvec![(FenceCounterId::SINGLE, 2)]);
+        let kind = GroupKind::AcquireTogether(VIEW, [(FenceCounterId::SINGLE, 2)].into());
         decoded(kind, request, replies)
     }
 
@@ -453,9 +451,9 @@ mod tests {
         };
         let counts = |counts: [u64; 2]| counts.map(|counter| Is(Ok(Reply::Granted { counter })));
         let (one, two) = (FenceCounterId::SINGLE, second);
-        let shared = granted([one, one], smallvec![(one, 7)], ":20\r\n");
+        let shared = granted([one, one], [(one, 7)].into(), ":20\r\n");
         assert_eq!(shared, counts([16, 20]));
-        let apart = granted([one, two], smallvec![(one, 3), (two, 4)], ":20\r\n:9\r\n");
+        let apart = granted([one, two], [(one, 3), (two, 4)].into(), ":20\r\n:9\r\n");
         assert_eq!(apart, counts([20, 9]));
     }
 

@@ -598,7 +598,7 @@ pub(crate) fn identity_sections(with_policy: bool) -> &'static [&'static [u8]] {
 }
 
 /// Returns the position of `value` in `distinct`, counted from 1. Adds it if it is new.
-fn number_in<T: PartialEq>(distinct: &mut SmallVec<[T; 2]>, value: T) -> u16 {
+fn number_in<T: PartialEq>(distinct: &mut SmallVec<T, 2>, value: T) -> u16 {
     let index = distinct.iter().position(|known| *known == value);
     let index = index.unwrap_or_else(|| {
         distinct.push(value);

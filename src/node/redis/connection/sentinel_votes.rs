@@ -160,8 +160,9 @@ struct Fields<'a>(Vec<&'a [u8]>);
 
 impl Fields<'_> {
     fn get(&self, name: &str) -> Option<&[u8]> {
-        let mut pairs = self.0.chunks_exact(2);
-        Some(pairs.find(|pair| pair[0] == name.as_bytes())?[1])
+        let (pairs, _) = self.0.as_chunks();
+        let [_, value] = pairs.iter().find(|[field, _]| *field == name.as_bytes())?;
+        Some(value)
     }
 
     fn text(&self, name: &str) -> Option<&str> {

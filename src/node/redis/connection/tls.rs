@@ -67,6 +67,7 @@ pub(crate) fn is_untrusted(error: &io::Error) -> bool {
 
 /// Returns ring, whichever provider the rest of the process uses.
 #[cfg(feature = "tls")]
+#[allow(deprecated, reason = "applications rely on `tls` selecting ring")]
 fn crypto_provider() -> io::Result<Arc<CryptoProvider>> {
     Ok(Arc::new(
         tokio_rustls::rustls::crypto::ring::default_provider(),
@@ -81,6 +82,7 @@ fn crypto_provider() -> io::Result<Arc<CryptoProvider>> {
 
     // rustls selects a provider by its features only inside its builders, which install that
     // provider as the default, and panic if the features enable none or two.
+    #[allow(deprecated, reason = "no other function selects by features")]
     FROM_FEATURES.call_once(|| drop(std::panic::catch_unwind(ClientConfig::builder)));
     let provider = CryptoProvider::get_default().cloned();
     provider.ok_or_else(|| io::Error::other(NoProvider))

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::node::redis::codec::capabilities::Capabilities;
@@ -18,7 +18,7 @@ use crate::proto::time::Instant;
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     /// Most batches have one or two groups.
-    pub(crate) groups: SmallVec<[CommandGroup; 2]>,
+    pub(crate) groups: SmallVec<CommandGroup, 2>,
     pub(crate) set_keys: SetKeys,
 }
 
@@ -277,7 +277,7 @@ fn hash(key: &Key) -> u64 {
 
 /// An open-addressing set of key hashes. A collision only defers the second key to a later batch.
 #[derive(Debug, Default)]
-struct KeySet(SmallVec<[u64; KeySet::INLINE]>);
+struct KeySet(SmallVec<u64, { KeySet::INLINE }>);
 
 impl KeySet {
     /// The number of buckets that need no allocation.
@@ -288,7 +288,9 @@ impl KeySet {
 
     /// Creates a set for `keys` keys, with a load factor of at most one half.
     fn with_room(keys: usize) -> Self {
-        Self(smallvec![Self::FREE; (2 * keys).next_power_of_two()])
+        let mut slots = SmallVec::new();
+        slots.resize((2 * keys).next_power_of_two(), Self::FREE);
+        Self(slots)
     }
 
     fn is_empty(&self) -> bool {

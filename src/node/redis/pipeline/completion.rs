@@ -49,7 +49,7 @@ pub(crate) struct Completion {
     /// The number of completed batches.
     pub(crate) batches: usize,
     /// Their emptied vectors, which the next batches use.
-    pub(crate) spent: SmallVec<[Vec<PendingRequest>; 4]>,
+    pub(crate) spent: SmallVec<Vec<PendingRequest>, 4>,
     /// Requests that are queued ahead of all others.
     pub(crate) again: Vec<PendingRequest>,
     /// Groups that are sent at once, regardless of the window.

@@ -2,7 +2,6 @@
 //!
 //! [`Prover`] decides. This module checks the server, asks the authority, and publishes the result.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
@@ -103,7 +102,7 @@ impl Proving {
     }
 
     /// Renews the proof. Has the connection replaced if its server is no longer the primary.
-    pub(super) async fn run(&mut self, node: ProvedNode<'_>) -> Infallible {
+    pub(super) async fn run(&mut self, node: ProvedNode<'_>) -> ! {
         let (mut link, state) = (node.pipeline, &node.pipeline.proof);
         loop {
             let due = self.prover.next_check(self.checked_at, node.times());
@@ -122,7 +121,7 @@ impl Proving {
             self.publish(node);
             if checked.is_err() || self.is_replaced(node) {
                 node.pipeline.replace_connection(Instant::MAX);
-                return pending().await;
+                pending::<!>().await;
             }
         }
     }

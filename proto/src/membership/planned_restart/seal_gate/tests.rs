@@ -6,7 +6,7 @@ use crate::node::lock_table::LockTable;
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const A: NodeIndex = NodeIndex::new(0);
 const B: NodeIndex = NodeIndex::new(1);
-const OLD: Duration = Duration::from_secs(3600);
+const OLD: Duration = Duration::from_hours(1);
 const UNKNOWN: Duration = Duration::MAX;
 
 struct Cluster {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Clocks that differ by more than this disagree.
-const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(3600);
+const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_hours(1);
 
 /// The time that a bootstrap uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -1,6 +1,5 @@
 //! The read-only HTTP server, which accepts only requests for its own host names.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +61,7 @@ const HEADERS: [(header::HeaderName, HeaderValue); 6] = [
     ),
 ];
 
-type Body = UnsyncBoxBody<Bytes, Infallible>;
+type Body = UnsyncBoxBody<Bytes, !>;
 
 /// State shared by all connections.
 struct Site {
@@ -75,7 +74,7 @@ pub(super) async fn serve(
     listener: TcpListener,
     pages: watch::Receiver<Arc<Content>>,
     names: Box<[String]>,
-) -> Infallible {
+) -> ! {
     let site = Arc::new(Site { pages, names });
     let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
@@ -95,7 +94,7 @@ pub(super) async fn serve(
         tokio::spawn(async move {
             let service = service_fn(|request| {
                 let answer = site.answer(&request);
-                async { Ok::<_, Infallible>(answer) }
+                async { Ok::<_, !>(answer) }
             });
             let mut connection = http1::Builder::new();
             connection
