@@ -32,10 +32,8 @@ impl Example {
     }
 
     fn start_in(folder: &Path, name: &str, arguments: &[&str]) -> Self {
-        // This test is target/debug/deps/examples-….
-        let test = std::env::current_exe().unwrap();
-        let built = test.ancestors().nth(2).unwrap();
-        let mut child = Command::new(built.join("examples").join(name))
+        let built = Path::new(env!("CARGO_BIN_EXE_ringlock")).with_file_name("examples");
+        let mut child = Command::new(built.join(name))
             .args(arguments)
             .current_dir(folder)
             .env("LISTEN", "127.0.0.1:0")
