@@ -3,6 +3,7 @@
 //! ```sh
 //! cargo bench --bench overload
 //! cargo bench --bench overload -- --times 10 --replicas 3
+//! cargo bench --bench overload -- --routers 10 --seconds 300
 //! ```
 //!
 //! Real servers behind proxies with little bandwidth. First, a crowd that just
@@ -49,6 +50,9 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Tasks that keep the nodes busy without overloading them.
 const BUSY: usize = 200;
 
+/// The capacity is measured for at most this long.
+const LONGEST_CALIBRATION: Duration = Duration::from_secs(10);
+
 /// How long after the timeout an error may arrive, at the 99th percentile.
 const LATE_MARGIN: Duration = Duration::from_millis(100);
 
@@ -62,6 +66,8 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug)]
 struct Plan {
     replicas: usize,
+    /// How many routers share the callers and the leases.
+    routers: usize,
     /// The offered load as a multiple of capacity.
     times: f64,
     leases: usize,
@@ -74,8 +80,17 @@ struct Plan {
 
 impl Plan {
     fn from_arguments() -> Self {
-        let [replicas, times, leases, bytes, seconds, least_served] = arguments::parse([
+        let [
+            replicas,
+            routers,
+            times,
+            leases,
+            bytes,
+            seconds,
+            least_served,
+        ] = arguments::parse([
             ("replicas", "Replicas per key", 1.0, 1.0),
+            ("routers", "Routers that share the load", 1.0, 1.0),
             ("times", "Load as a multiple of capacity", 10.0, 4.0),
             ("leases", "Leases to keep alive", 500.0, 50.0),
             (
@@ -90,6 +105,7 @@ impl Plan {
         ]);
         Self {
             replicas: replicas as usize,
+            routers: (routers as usize).max(1),
             times,
             leases: leases as usize,
             bytes_per_second: bytes as u32,
@@ -101,7 +117,7 @@ impl Plan {
     /// Returns the time that the nodes need for what remains when all callers have stopped: the acquires
     /// that can no longer be canceled, their releases, and one renewal of each lease.
     fn backlog_time(&self, capacity: f64) -> Duration {
-        let locks = NODES * QUEUED_PER_NODE / self.replicas + self.leases;
+        let locks = self.routers * NODES * QUEUED_PER_NODE / self.replicas + self.leases;
         Duration::from_secs_f64(locks as f64 / capacity)
     }
 }
@@ -151,9 +167,9 @@ struct Keep {
 }
 
 impl Keep {
-    async fn hold(router: &Router, leases: usize) -> Self {
+    async fn hold(routers: &[Router], leases: usize) -> Self {
         let mut guards = Vec::new();
-        for lease in 0..leases {
+        for (lease, router) in (0..leases).zip(routers.iter().cycle()) {
             let acquire = router.acquire(format!("kept-{lease}"));
             guards.push(
                 acquire
@@ -226,7 +242,7 @@ async fn busy(router: &Router, span: Duration) -> (f64, Duration) {
 /// Callers that come at `rate` for `span` and then stop; returns the peak of
 /// memory.
 async fn flood(
-    router: &Router,
+    routers: &[Router],
     rate: f64,
     span: Duration,
     tally: &Arc<Tally>,
@@ -236,8 +252,9 @@ async fn flood(
     let mut tasks = JoinSet::new();
     while start.elapsed() < span {
         let due = (start.elapsed().as_secs_f64() * rate) as u64;
-        for _ in came..due {
-            let (router, tally) = (router.clone(), Arc::clone(tally));
+        for caller in came..due {
+            let router = routers[caller as usize % routers.len()].clone();
+            let tally = Arc::clone(tally);
             let key = keys.fetch_add(1, Ordering::Relaxed);
             tasks.spawn(async move { tally.call(&router, key).await });
         }
@@ -274,6 +291,13 @@ async fn recovery(router: &Router, usual: Duration, keys: &Arc<AtomicU64>) -> Du
     recovered
 }
 
+fn attempts_and_grants(routers: &[Router]) -> (u64, u64) {
+    let stats = routers.iter().map(Router::stats);
+    stats.fold((0, 0), |(attempts, grants), stats| {
+        (attempts + stats.attempts, grants + stats.granted)
+    })
+}
+
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
     let plan = Plan::from_arguments();
@@ -286,27 +310,31 @@ async fn main() -> ExitCode {
         .expect("a proxy")
     };
     let proxies: Vec<Proxy> = servers.iter().map(throttled).collect();
-    let builder = cluster::builder(proxies.iter().map(Proxy::url))
-        .replicas(plan.replicas)
-        .ttl(TTL);
-    let router = builder.connect().await.expect("a router");
+    let mut routers = Vec::new();
+    for _ in 0..plan.routers {
+        let builder = cluster::builder(proxies.iter().map(Proxy::url))
+            .replicas(plan.replicas)
+            .ttl(TTL);
+        routers.push(builder.connect().await.expect("a router"));
+    }
+    let router = &routers[0];
     let keys = Arc::new(AtomicU64::new(0));
-    let keep = Keep::hold(&router, plan.leases).await;
+    let keep = Keep::hold(&routers, plan.leases).await;
 
-    let (capacity, usual) = busy(&router, plan.span / 2).await;
+    let (capacity, usual) = busy(router, (plan.span / 2).min(LONGEST_CALIBRATION)).await;
     let (renewals, calm) = keep.renewals();
     println!(
-        "{NODES} nodes, n = {}, {} bytes/s each; {} leases kept alive, ttl {TTL:?}",
-        plan.replicas, plan.bytes_per_second, plan.leases
+        "{NODES} nodes, n = {}, {} bytes/s each; {} routers keep {} leases alive, ttl {TTL:?}",
+        plan.replicas, plan.bytes_per_second, plan.routers, plan.leases
     );
     println!("{BUSY} callers at a time: {capacity:.0} locks/s, had after {usual:.1?} (p50)");
     println!("renewals: {renewals}, apart by p50, p99, most: {calm:.2?}");
 
-    let earlier = router.stats();
+    let earlier = attempts_and_grants(&routers);
     let (before, tally) = (memory(), Arc::new(Tally::default()));
     let rate = capacity * plan.times;
-    let most = flood(&router, rate, plan.span, &tally, &keys).await;
-    let recovered = recovery(&router, usual.max(Duration::from_millis(20)), &keys).await;
+    let most = flood(&routers, rate, plan.span, &tally, &keys).await;
+    let recovered = recovery(router, usual.max(Duration::from_millis(20)), &keys).await;
     let (renewals, kept) = keep.renewals();
     let began = tally.began.load(Ordering::Relaxed);
     let served = tally.served.load(Ordering::Relaxed) as f64 / plan.span.as_secs_f64();
@@ -330,11 +358,11 @@ async fn main() -> ExitCode {
         most >> 20,
         most.saturating_sub(before) / ((rate * ACQUIRE_TIMEOUT.as_secs_f64()) as u64).max(1),
     );
-    let (stats, per) = (router.stats(), plan.span.as_secs_f64());
+    let (latest, per) = (attempts_and_grants(&routers), plan.span.as_secs_f64());
     println!(
         "attempts: {:.0}/s, of which granted {:.0}/s",
-        (stats.attempts - earlier.attempts) as f64 / per,
-        (stats.granted - earlier.granted) as f64 / per,
+        (latest.0 - earlier.0) as f64 / per,
+        (latest.1 - earlier.1) as f64 / per,
     );
     let bound = plan.backlog_time(capacity).min(RECOVERY_TIMEOUT);
     println!("as before after {recovered:.2?}; the largest backlog takes {bound:.2?}");

@@ -22,7 +22,7 @@ use crate::url_of;
 /// Bytes that a connection buffers each way; then it stops reading.
 const MAX_BUFFERED: usize = 4 * 1024 * 1024;
 
-/// How much idle time a throttled connection may make up for by sending faster.
+/// How much idle time a throttled proxy may make up for by sending faster.
 const MAX_BURST: Duration = Duration::from_millis(5);
 
 /// Bytes that a throttled connection buffers. Few, so that the client feels the backpressure.
@@ -41,7 +41,7 @@ pub enum Mode {
     Slow(Duration),
     /// Replies are delayed.
     SlowReplies(Duration),
-    /// Each connection sends at most this many bytes per second to the server.
+    /// All connections together send at most this many bytes per second to the server.
     Throttled(u32),
     /// All traffic is held back.
     Stall,
@@ -63,14 +63,17 @@ impl Mode {
         matches!(self, Self::Cut | Self::Torn)
     }
 
-    /// Returns when a chunk of `len` bytes that was just read is due, given the previous one's time.
-    fn due(self, is_reply: bool, len: usize, previous: Instant) -> Instant {
+    /// Returns when a chunk of `len` bytes that was just read is due. `busy_until` is the time of
+    /// the proxy's last throttled chunk.
+    fn due(self, is_reply: bool, len: usize, busy_until: &Mutex<Instant>) -> Instant {
         let now = Instant::now();
         match self {
             Self::Slow(delay) => now + delay,
             Self::SlowReplies(delay) if is_reply => now + delay,
             Self::Throttled(rate) if !is_reply => {
-                previous.max(now - MAX_BURST) + Duration::from_secs(len as u64) / rate
+                let mut due = busy_until.lock();
+                *due = due.max(now - MAX_BURST) + Duration::from_secs(len as u64) / rate;
+                *due
             }
             _ => now,
         }
@@ -213,8 +216,18 @@ impl Proxy {
     }
 }
 
+/// What the connections of one proxy share.
+#[derive(Clone)]
+struct Link {
+    timer: Timer,
+    busy_until: Arc<Mutex<Instant>>,
+}
+
 async fn listen(mut listener: Listener, mut route: Route, mut state: watch::Receiver<State>) {
-    let timer = Timer::start();
+    let link = Link {
+        timer: Timer::start(),
+        busy_until: Arc::new(Mutex::new(Instant::now())),
+    };
     let served = state.clone();
     loop {
         loop {
@@ -227,7 +240,7 @@ async fn listen(mut listener: Listener, mut route: Route, mut state: watch::Rece
             if let Ok(client) = client
                 && !state.borrow().mode.refuses()
             {
-                tokio::spawn(serve(client, route.clone(), timer.clone(), served.clone()));
+                tokio::spawn(serve(client, route.clone(), link.clone(), served.clone()));
             }
         }
         drop(listener);
@@ -242,15 +255,15 @@ async fn listen(mut listener: Listener, mut route: Route, mut state: watch::Rece
     }
 }
 
-async fn serve(client: Box<dyn Stream>, route: Route, timer: Timer, state: watch::Receiver<State>) {
+async fn serve(client: Box<dyn Stream>, route: Route, link: Link, state: watch::Receiver<State>) {
     let Ok(server) = route.connect_to_server().await else {
         return;
     };
     let (from_client, to_client) = tokio::io::split(client);
     let (from_server, to_server) = tokio::io::split(server);
     tokio::select! {
-        () = pump(from_client, to_server, false, &timer, state.clone()) => {}
-        () = pump(from_server, to_client, true, &timer, state) => {}
+        () = pump(from_client, to_server, false, &link, state.clone()) => {}
+        () = pump(from_server, to_client, true, &link, state) => {}
     }
 }
 
@@ -259,13 +272,13 @@ async fn pump(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     is_reply: bool,
-    timer: &Timer,
+    link: &Link,
     mut state: watch::Receiver<State>,
 ) {
     let cuts = state.borrow().cuts;
     let mut hung_up = state.clone();
     let mut queue = VecDeque::<(oneshot::Receiver<()>, Vec<u8>)>::new();
-    let (mut buffered, mut due) = (0, Instant::now());
+    let mut buffered = 0;
     let mut buffer = vec![0; CHUNK];
     let (mut is_dead, mut has_swallowed) = (false, false);
     loop {
@@ -314,9 +327,9 @@ async fn pump(
             }
             read = from.read(&mut buffer[..room]), if room > 0 => {
                 let Ok(read @ 1..) = read else { return };
-                due = mode.due(is_reply, read, due);
+                let due = mode.due(is_reply, read, &link.busy_until);
                 buffered += read;
-                queue.push_back((timer.at(due), buffer[..read].to_vec()));
+                queue.push_back((link.timer.at(due), buffer[..read].to_vec()));
             }
         }
     }
