@@ -56,8 +56,7 @@ const LONGEST_CALIBRATION: Duration = Duration::from_secs(10);
 /// How long after the timeout an error may arrive, at the 99th percentile.
 const LATE_MARGIN: Duration = Duration::from_millis(100);
 
-/// The requests that a router should have queued inside one slow server at most. Its window of batches
-/// shrinks once a reply takes four times as long as a lone batch, which allows five batches of 64 requests.
+/// The acquires that all routers together should have queued inside one slow server at most: five batches.
 const QUEUED_PER_NODE: usize = 5 * 64;
 
 /// The measurement of the recovery gives up after this time.
@@ -103,9 +102,10 @@ impl Plan {
             // A debug build is its own bottleneck.
             ("least-served", "Required share of capacity", 0.5, 0.1),
         ]);
+        assert!(routers >= 1.0, "--routers must be at least 1");
         Self {
             replicas: replicas as usize,
-            routers: (routers as usize).max(1),
+            routers: routers as usize,
             times,
             leases: leases as usize,
             bytes_per_second: bytes as u32,
@@ -117,7 +117,7 @@ impl Plan {
     /// Returns the time that the nodes need for what remains when all callers have stopped: the acquires
     /// that can no longer be canceled, their releases, and one renewal of each lease.
     fn backlog_time(&self, capacity: f64) -> Duration {
-        let locks = self.routers * NODES * QUEUED_PER_NODE / self.replicas + self.leases;
+        let locks = NODES * QUEUED_PER_NODE / self.replicas + self.leases;
         Duration::from_secs_f64(locks as f64 / capacity)
     }
 }

@@ -62,6 +62,8 @@ pub struct RedisOptions {
     pub(crate) manual_promotion: bool,
     /// The usual TTL of the router's leases, which bounds the queueing inside the server.
     pub(crate) ttl: Duration,
+    /// Whether the router is configured with no other node.
+    pub(crate) is_only_node: bool,
 }
 
 /// Returns the key prefix of permits. It is inside ringlock's namespace, so no lock key collides
@@ -89,6 +91,7 @@ impl Default for RedisOptions {
             proof_times: Times::configured(defaults.max_ttl, defaults.view_lease),
             manual_promotion: defaults.manual_promotion,
             ttl: defaults.ttl,
+            is_only_node: true,
         }
     }
 }
@@ -111,6 +114,7 @@ impl RedisOptions {
             proof_times: Times::configured(config.router.max_ttl, config.router.view_lease),
             manual_promotion: config.router.manual_promotion,
             ttl: config.router.ttl,
+            is_only_node: config.nodes.len() == 1,
         }
     }
 

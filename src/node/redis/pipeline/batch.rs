@@ -8,8 +8,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::node::redis::codec::capabilities::Capabilities;
 use crate::node::redis::codec::command_group::{CommandGroup, CounterIncrements, GroupKind};
 use crate::node::redis::codec::request::Completions;
-use crate::node::redis::pipeline::congestion::RoundTrip;
-use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
+use crate::node::redis::pipeline::congestion::{MAX_BATCH, RoundTrip};
+use crate::node::redis::pipeline::queue::Queue;
 use crate::proto::lease::Key;
 use crate::proto::node::message::{Answer, IfMissing, NodeError, Request, ViewId};
 use crate::proto::time::Instant;
@@ -145,13 +145,14 @@ impl InFlight {
 }
 
 /// Takes up to [`MAX_BATCH`] requests from the front of `queue`, sorted into
-/// groups.
+/// groups. At most `acquires` of them are acquires.
 ///
 /// Sorting changes their order, so they must be independent: no two groups have one
 /// key, and a request that changes what the node serves goes alone. A request that
 /// must wait for batches in flight stays, with all behind it.
 pub(crate) fn gather(
     queue: &mut Queue,
+    mut acquires: usize,
     capabilities: Capabilities,
     served: Option<ViewId>,
     in_flight: &InFlight,
@@ -163,6 +164,10 @@ pub(crate) fn gather(
     for taken in 0..room {
         let Some(front) = queue.front() else { break };
         let request = &front.request;
+        let Some(left) = acquires.checked_sub(request.acquirer().is_some().into()) else {
+            break;
+        };
+        acquires = left;
         let hash = request.key().map(hash);
         let is_alone = changes_view(request);
         let is_in_order =
@@ -322,7 +327,9 @@ impl KeySet {
 mod tests {
     use super::*;
     use crate::node::redis::codec::request::PendingRequest;
-    use crate::proto::lease::Token;
+    use crate::proto::lease::{Token, Ttl};
+    use crate::proto::node::message::FenceCounterId;
+    use std::time::Duration;
 
     fn release(key: &str) -> PendingRequest {
         let request = Request::Release {
@@ -348,6 +355,7 @@ mod tests {
     fn taken(queue: &mut Queue) -> usize {
         let batch = gather(
             queue,
+            MAX_BATCH,
             Capabilities::default(),
             None,
             &InFlight::default(),
@@ -369,6 +377,38 @@ mod tests {
         let mut queue = queued((0..100).map(|i| release(&format!("k{i}"))));
         assert_eq!(taken(&mut queue), MAX_BATCH);
         assert_eq!(taken(&mut queue), 100 - MAX_BATCH);
+    }
+
+    #[test]
+    fn only_acquires_count_against_their_limit() {
+        let acquire = |key| {
+            let request = Request::Acquire {
+                view: ViewId {
+                    epoch: 1,
+                    digest: 7,
+                },
+                key: Key::new(key).unwrap(),
+                token: Token::new(2, None),
+                ttl: Ttl::new(Duration::from_secs(1), Duration::from_secs(1)).unwrap(),
+                slot: FenceCounterId::SINGLE,
+                floor: 0,
+                count: 1,
+            };
+            pending(request)
+        };
+        let acquires = ["a", "b", "c"].map(acquire);
+        let mut queue = queued(acquires.into_iter().chain(["d", "e", "f"].map(release)));
+        let (in_flight, now) = (InFlight::default(), Instant::default());
+        gather(
+            &mut queue,
+            2,
+            Capabilities::default(),
+            None,
+            &in_flight,
+            now,
+        );
+        let left = queue.take_all().map(|it| it.request.key().cloned());
+        assert_eq!(left.collect::<Vec<_>>(), [Key::new("c").ok()]);
     }
 
     #[test]

@@ -7,10 +7,21 @@
 //!
 //! The minimum must be able to rise, because the network path may change. A lasting queue looks the same,
 //! so the rise is bounded by a fraction of the TTL. Renewals would otherwise wait ever longer.
+//!
+//! Many routers can exceed that bound with one batch each. So long before it is reached, a batch takes
+//! fewer acquires, in proportion to the queueing. Its reply then still arrives within the node timeout.
+//! Renewals and releases can always fill a batch.
 
 use std::time::Duration;
 
 use crate::proto::time::Instant;
+
+/// The maximum number of requests in a batch. They take a server about 0.1 ms, and a larger batch
+/// gains nothing.
+pub(crate) const MAX_BATCH: usize = 64;
+
+/// A batch may always have this many acquires.
+const MIN_ACQUIRES: usize = 4;
 
 /// The largest window for a nearby server, in batches.
 pub(crate) const MAX_NEARBY_BATCHES: u32 = 16;
@@ -61,14 +72,23 @@ impl RoundTrip {
     }
 }
 
+/// What a connection has in flight.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Load {
+    pub(crate) batches: usize,
+    pub(crate) requests: usize,
+}
+
 /// The window of one connection.
 #[derive(Debug)]
 pub(crate) struct Window {
     batches: u32,
+    /// How many acquires a batch may have.
+    acquires: usize,
     /// Timely replies since the window last changed.
     in_time: u32,
     base_rtt: Duration,
-    /// How far `base_rtt` may rise above `min_rtt`.
+    /// How far `base_rtt` may rise above `min_rtt`, and the queueing from which batches shrink.
     max_rise: Duration,
     /// The shortest round trip ever. Unlike `base_rtt` it does not age, so that load cannot make a
     /// nearby server look distant.
@@ -88,6 +108,7 @@ impl Window {
     pub(crate) fn new(ttl: Duration) -> Self {
         Self {
             batches: MAX_NEARBY_BATCHES,
+            acquires: MAX_BATCH,
             in_time: 0,
             base_rtt: Duration::MAX,
             max_rise: ttl / (QUEUEING_PER_TTL * SLOW_RTT_FACTOR),
@@ -102,6 +123,11 @@ impl Window {
     /// Whether one more batch may be sent while `batches` are in flight.
     pub(crate) fn has_room(&self, batches: usize) -> bool {
         batches < self.batches as usize
+    }
+
+    /// Returns how many acquires the next batch may have.
+    pub(crate) fn acquires(&self) -> usize {
+        self.acquires
     }
 
     /// Returns the expected latency of a batch.
@@ -128,8 +154,8 @@ impl Window {
         };
     }
 
-    /// Adjusts the window for a batch that was answered at `now`.
-    pub(crate) fn answered(&mut self, round_trip: RoundTrip, now: Instant) {
+    /// Adjusts the window for a batch that was answered at `now`, and is still part of `load`.
+    pub(crate) fn answered(&mut self, round_trip: RoundTrip, load: Load, now: Instant) {
         let whole = now.saturating_since(round_trip.sent_at);
         if self.min_rtt.is_none_or(|min| whole < min) {
             self.set_min_rtt(whole);
@@ -142,8 +168,13 @@ impl Window {
             .max(self.base_rtt);
         self.expected = (self.expected * 3 + whole) / 4;
         self.server_latency = (self.server_latency * 3 + took) / 4;
+        let min_rtt = self.min_rtt.unwrap_or(whole);
+        let queueing = took.saturating_sub(min_rtt + JITTER_MARGIN);
+        let size = load.requests as f32 / load.batches as f32;
+        let acquires = size * self.max_rise.div_duration_f32(queueing);
+        self.acquires = (acquires as usize).clamp(MIN_ACQUIRES, MAX_BATCH);
         let is_slow = |base_rtt| took > SLOW_RTT_FACTOR * base_rtt + JITTER_MARGIN;
-        let highest = self.min_rtt.unwrap_or(whole) + self.max_rise;
+        let highest = min_rtt + self.max_rise;
         // A queue beyond the bound leaves no time to await the effect of each step.
         if round_trip.sent_at < self.shrunk_at && !is_slow(highest) {
             return;
@@ -153,7 +184,8 @@ impl Window {
             if self.batches == 1 {
                 self.base_rtt = took / SLOW_RTT_FACTOR;
             }
-            self.batches = (self.batches / 2).max(1);
+            // Halving the unused part of the window would have no effect.
+            self.batches = (self.batches.min(load.batches as u32) / 2).max(1);
             self.shrunk_at = now;
             self.in_time = 0;
         } else {
@@ -173,6 +205,18 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(10);
 
+    fn full(batches: usize) -> Load {
+        let requests = batches * MAX_BATCH;
+        Load { batches, requests }
+    }
+
+    fn lone(requests: usize) -> Load {
+        Load {
+            batches: 1,
+            requests,
+        }
+    }
+
     /// Models a server that answers one batch after the other, each in `each`,
     /// while there is always more to send. Returns how long the last of
     /// `batches` took.
@@ -187,7 +231,7 @@ mod tests {
             now = free_at;
             let sent_at = sent.remove(0);
             took = now.saturating_since(sent_at);
-            window.answered(RoundTrip::new(sent_at), now);
+            window.answered(RoundTrip::new(sent_at), full(sent.len() + 1), now);
         }
         took
     }
@@ -227,22 +271,71 @@ mod tests {
         let each = Duration::from_millis(200);
         for batches in [100, 1_000, 10_000] {
             let (mut window, start) = (Window::new(TTL), Instant::default());
-            window.answered(RoundTrip::new(start), start + Duration::from_millis(4));
+            window.answered(
+                RoundTrip::new(start),
+                full(1),
+                start + Duration::from_millis(4),
+            );
             let took = last_took(&mut window, start + TTL, each, batches);
             assert!(took <= TTL / 10, "{took:?} after {batches} batches");
         }
     }
 
     #[test]
+    fn many_routers_together_queue_for_only_a_fraction_of_the_ttl() {
+        let (each, mut now) = (Duration::from_millis(3), Instant::default());
+        // The server's queue has one batch of each router: its window, its size, and when it was sent.
+        let mut queue = std::collections::VecDeque::new();
+        for _ in 0..30 {
+            let mut window = Window::new(TTL);
+            window.answered(RoundTrip::new(now), lone(1), now + each);
+            queue.push_back((window, 1, now));
+        }
+        for turn in 0..3_000 {
+            let (mut window, size, sent_at) = queue.pop_front().unwrap();
+            now = now + each * size as u32;
+            window.answered(RoundTrip::new(sent_at), lone(size), now);
+            let took = now.saturating_since(sent_at);
+            assert!(turn < 150 || took <= TTL / 20, "{took:?} in turn {turn}");
+            let size = window.acquires();
+            queue.push_back((window, size, now));
+        }
+    }
+
+    #[test]
+    fn the_first_slow_reply_halves_what_is_in_flight() {
+        let (mut window, start) = (Window::new(TTL), Instant::default());
+        let after = |millis| start + Duration::from_millis(millis);
+        window.answered(RoundTrip::new(start), lone(1), after(4));
+        window.answered(RoundTrip::new(start), full(6), after(50));
+        assert!(window.has_room(2) && !window.has_room(3));
+    }
+
+    #[test]
+    fn one_timely_reply_after_a_pause_allows_full_batches() {
+        let (mut window, start) = (Window::new(TTL), Instant::default());
+        let (rtt, resumed) = (Duration::from_millis(80), start + TTL);
+        window.answered(RoundTrip::new(start), lone(1), start + rtt);
+        window.answered(RoundTrip::new(start), lone(1), resumed);
+        assert_eq!(window.acquires(), MIN_ACQUIRES);
+        window.answered(RoundTrip::new(resumed), lone(1), resumed + rtt);
+        assert_eq!(window.acquires(), MAX_BATCH);
+    }
+
+    #[test]
     fn one_quick_reply_proves_that_a_server_is_nearby() {
         let (mut window, start) = (Window::new(TTL), Instant::default());
         let rtt = Duration::from_millis(10);
-        window.answered(RoundTrip::new(start), start + rtt);
+        window.answered(RoundTrip::new(start), full(1), start + rtt);
         assert!(window.distant_rtt().is_some());
         assert!(window.has_room(63) && !window.has_room(64));
-        window.answered(RoundTrip::new(start), start + Duration::from_micros(100));
+        window.answered(
+            RoundTrip::new(start),
+            full(1),
+            start + Duration::from_micros(100),
+        );
         for _ in 0..1_000 {
-            window.answered(RoundTrip::new(start), start + rtt);
+            window.answered(RoundTrip::new(start), full(1), start + rtt);
         }
         assert_eq!(window.distant_rtt(), None);
         assert!(window.has_room(15) && !window.has_room(16));
@@ -261,7 +354,11 @@ mod tests {
         let mut window = Window::new(TTL);
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_millis(10 * batch);
-            window.answered(RoundTrip::new(sent_at), sent_at + Duration::from_millis(80));
+            window.answered(
+                RoundTrip::new(sent_at),
+                full(1),
+                sent_at + Duration::from_millis(80),
+            );
         }
         assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1));
     }
@@ -278,7 +375,7 @@ mod tests {
                 now = sent_at + stall;
                 trip.discount_stall(sent_at + HEARTBEAT_INTERVAL, now);
             }
-            window.answered(trip, now);
+            window.answered(trip, full(1), now);
             assert!(
                 window.has_room(MAX_NEARBY_BATCHES as usize - 1),
                 "{window:?}"
@@ -297,7 +394,7 @@ mod tests {
         for rtt in std::iter::once(1).chain([100; 30]) {
             let sent = RoundTrip::new(now);
             now = now + Duration::from_millis(rtt);
-            window.answered(sent, now);
+            window.answered(sent, full(1), now);
         }
         assert!(window.has_room(4));
     }

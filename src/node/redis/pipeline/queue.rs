@@ -28,15 +28,11 @@ use std::hash::BuildHasherDefault;
 use std::time::Duration;
 
 use crate::node::redis::codec::request::PendingRequest;
-use crate::node::redis::pipeline::congestion;
+use crate::node::redis::pipeline::congestion::{self, MAX_BATCH};
 use crate::proto::lease::Token;
 use crate::proto::node::message::Request;
 use crate::proto::time::Instant;
 use crate::runtime::identity_hasher::IdentityHasher;
-
-/// The maximum number of requests in a batch. They take a server about 0.1 ms, and a larger batch
-/// gains nothing.
-pub(crate) const MAX_BATCH: usize = 64;
 
 /// The capacity of each line except `releases`. Further requests are refused.
 const MAX_LINE: usize = 65_536;

@@ -46,9 +46,10 @@ use crate::node::redis::codec::request::{
 use crate::node::redis::options::RedisOptions;
 use crate::node::redis::pipeline::attempts::ConnectAttempts;
 use crate::node::redis::pipeline::completion::Completion;
+use crate::node::redis::pipeline::congestion::MAX_BATCH;
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::pipeline::proof_state::ProofState;
-use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
+use crate::node::redis::pipeline::queue::Queue;
 use crate::node::redis::pipeline::script_reload::without_released;
 use crate::node::redis::pipeline::server_clock::ServerClock;
 use crate::node::redis::pipeline::writer::Writer;
@@ -73,6 +74,7 @@ pub(crate) struct Pipeline {
     pub(crate) attempts: ConnectAttempts,
     /// See [`RedisOptions::ttl`].
     pub(crate) ttl: Duration,
+    is_only_node: bool,
     /// The longest ttl of any lock, in milliseconds. 0 selects the default.
     longest_ttl: AtomicU64,
     pub(crate) member_check: Mutex<MemberCheck>,
@@ -179,6 +181,7 @@ impl Pipeline {
         Self {
             meter,
             ttl: options.ttl,
+            is_only_node: options.is_only_node,
             state: Mutex::new(state),
             ..Self::default()
         }
@@ -215,7 +218,7 @@ impl Pipeline {
             return;
         }
         match state.writer() {
-            Some(writer) if writer.gathers(waiting, is_for_permits) => {
+            Some(writer) if writer.gathers(waiting, is_for_permits, self.is_only_node) => {
                 if !std::mem::replace(&mut writer.is_gathering, true) {
                     self.attention.notify_one();
                 }

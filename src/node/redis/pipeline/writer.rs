@@ -36,11 +36,11 @@ use crate::node::redis::codec::scripts::Script;
 use crate::node::redis::connection::clock_monitor::{ClockHold, READ_INTERVAL};
 use crate::node::redis::connection::stream::Socket;
 use crate::node::redis::pipeline::batch::{Batch, InFlight, MsetexBackoff, gather};
-use crate::node::redis::pipeline::congestion::{HEARTBEAT_INTERVAL, Window};
+use crate::node::redis::pipeline::congestion::{HEARTBEAT_INTERVAL, Load, MAX_BATCH, Window};
 use crate::node::redis::pipeline::evictions::Evictions;
 use crate::node::redis::pipeline::flush::Flush;
 use crate::node::redis::pipeline::identity_check::{Check, Checks};
-use crate::node::redis::pipeline::queue::{MAX_BATCH, Queue};
+use crate::node::redis::pipeline::queue::Queue;
 use crate::node::redis::pipeline::{identity_check, script_reload};
 use crate::proto::node::message::{NodeState, NodeStatus, Reply, ViewId};
 use crate::proto::time::Instant;
@@ -52,9 +52,12 @@ const ANSWER_TIME_MARGIN: u32 = 2;
 
 /// From this average batch size on, callers leave sending to the node's task, which first lets all
 /// runnable tasks add their requests. Smaller batches are sent directly, because waking the task
-/// would be most of their cost. A lower value splits the batches of 16 callers on one CPU, and a
-/// higher one slows 256 callers of five nodes.
+/// would be most of their cost. A lower value slows 16 callers of one node.
 const MIN_GATHERED_BATCH: f32 = 20.0;
+
+/// The same for one of several nodes, which gets only a share of the callers' requests. A higher value
+/// slows a stream of calls on five nodes.
+const MIN_GATHERED_SHARE: f32 = 6.0;
 
 /// The weight of one batch in the moving average of batch sizes.
 const SIZE_SMOOTHING: f32 = 1.0 / 8.0;
@@ -170,7 +173,14 @@ impl Writer {
             if queue.len() > MAX_BATCH {
                 self.shed_load(queue, now, answers);
             }
-            let mut batch = gather(queue, self.capabilities, self.served, &self.in_flight, now);
+            let mut batch = gather(
+                queue,
+                self.window.acquires(),
+                self.capabilities,
+                self.served,
+                &self.in_flight,
+                now,
+            );
             // B4: the next request must wait for a batch in flight.
             if batch.groups.is_empty() {
                 return;
@@ -297,10 +307,15 @@ impl Writer {
     }
 
     /// Returns true if a caller should leave `waiting` requests to the node's task.
-    pub(crate) fn gathers(&self, waiting: usize, is_for_permits: bool) -> bool {
-        // Each batch with such a request makes the server read the whole semaphore.
+    pub(crate) fn gathers(&self, waiting: usize, is_for_permits: bool, is_only_node: bool) -> bool {
+        // Each batch with such a request may make the server read the whole semaphore.
         let is_costly = is_for_permits && self.in_flight.batches() > 0;
-        (is_costly || self.usual_size >= MIN_GATHERED_BATCH) && waiting < MAX_BATCH
+        let min_size = if is_only_node {
+            MIN_GATHERED_BATCH
+        } else {
+            MIN_GATHERED_SHARE
+        };
+        (is_costly || self.usual_size >= min_size) && waiting < MAX_BATCH
     }
 
     /// Keeps callers from sending small batches, unless the batches are large anyway.
@@ -332,9 +347,13 @@ impl Writer {
     /// Records that the oldest `batches` were answered at `now`.
     pub(crate) fn end_batches(&mut self, batches: usize, now: Instant) {
         for _ in 0..batches {
+            let load = Load {
+                batches: self.in_flight.batches(),
+                requests: self.in_flight.requests(),
+            };
             if let Some((requests, round_trip)) = self.in_flight.end() {
                 self.usual_size += (requests as f32 - self.usual_size) * SIZE_SMOOTHING;
-                self.window.answered(round_trip, now);
+                self.window.answered(round_trip, load, now);
             }
         }
     }
