@@ -335,6 +335,7 @@ mod permits {
         with_permits_that_are_granted_in_part: GrantedInPart in PERMITS,
         with_a_release_of_another_permit: ReleaseOfFirst in PERMITS,
         with_a_release_that_reads_too_few_permits: ReleaseOfFewer in PERMITS,
+        with_a_request_for_permits_that_is_sent_twice: SentTwice in PERMITS,
     }
 }
 

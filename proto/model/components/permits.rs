@@ -58,6 +58,8 @@ pub(crate) enum PermitMutant {
     ReleaseOfFirst,
     /// An abandoned call looks for its permits among one fewer than it has asked for.
     ReleaseOfFewer,
+    /// The pipeline resends a request that the node has executed.
+    SentTwice,
 }
 
 /// A situation that a scenario must reach.
@@ -287,6 +289,9 @@ impl Explored {
         let now = at(world.tick);
         let table = &mut world.nodes[to];
         let mut reply = table.apply(now, &request);
+        if self.permit_scenario.is(PermitMutant::SentTwice) {
+            _ = table.apply(now, &request);
+        }
         if let (Request::AcquireAny(any), Reply::Full(in_use)) = (&request, &reply)
             && self.permit_scenario.is(PermitMutant::GrantedInPart)
             && !in_use.free.is_empty()

@@ -8,23 +8,20 @@ use crate::time::Instant;
 
 impl LockTable {
     /// Executes ACQUIRE_ANY (N14). As in [`Self::acquire`], the counter advances even on a refusal.
-    /// Permits that the token already holds are chosen first, so a duplicate request takes no more.
     pub(super) fn acquire_any(&mut self, now: Instant, any: &AcquireAny) -> Reply {
         let counter = self.advance_counter(any.slot, any.floor, 1);
         let key = |number| any.key.permit(Permit::Number(number));
-        let (mut own, mut free, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut free, mut others) = (Vec::new(), Vec::new());
         for number in any.circle() {
             match self.entry(now, &key(number)) {
                 None => free.push(number),
-                Some(entry) if entry.is_held_by(&any.token) => own.push(number),
                 Some(entry) => {
                     let holder = |(token, end): (&Token, _)| (token.holder(), end);
                     others.extend(entry.holders(now).map(holder));
                 }
             }
         }
-        let chosen = own.iter().chain(&free).copied();
-        let chosen = chosen.filter(|&number| any.may_take(number));
+        let chosen = free.iter().copied().filter(|&number| any.may_take(number));
         let mut numbers: Vec<u16> = chosen.take(any.weight.into()).collect();
         if numbers.len() < any.weight.into() {
             free.sort_unstable();
@@ -38,11 +35,7 @@ impl LockTable {
         }
         numbers.sort_unstable();
         for &number in &numbers {
-            match self.entry(now, &key(number)) {
-                // The token already holds this permit, so only its TTL is raised.
-                Some(entry) => _ = entry.try_acquire(now, &any.token, now + any.ttl.get()),
-                None => self.insert(now, &key(number), &any.token, any.ttl),
-            }
+            self.insert(now, &key(number), &any.token, any.ttl);
         }
         let numbers = numbers.into();
         Reply::Permits { numbers, counter }
@@ -195,12 +188,10 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_arrives_twice_takes_no_more() {
+    fn a_permit_is_not_free_for_the_token_that_holds_it() {
         let mut node = Node::serving();
-        let ask = (Permit::Any, 3, 2);
-        assert_eq!(node.ask(0, 1, 9, ask), granted(&[0, 3], 1));
-        assert_eq!(node.ask(5, 1, 9, ask), granted(&[0, 3], 2));
-        assert_eq!(node.0.live(at(13)).count(), 2, "raised to the whole ttl");
+        assert_eq!(node.ask(0, 1, 9, (Permit::Any, 3, 2)), granted(&[0, 3], 1));
+        assert_eq!(in_use(node.ask(5, 1, 9, (Permit::Any, 3, 3))).free, [1, 2]);
     }
 
     #[test]
