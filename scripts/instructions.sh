@@ -18,7 +18,7 @@ cd "$(dirname "$0")/.."
 
 command -v valgrind >/dev/null || install_package valgrind valgrind valgrind valgrind
 
-# side, call, nodes, replicas, tasks, the most instructions of a call
+# side, call, nodes, replicas, tasks, the most instructions of a call, further options
 budgets=(
   "client acquire 1 1 1 33000"
   "client acquire 1 1 16 19150"
@@ -29,6 +29,11 @@ budgets=(
   "server acquire 1 1 256 19200"
   "server extend 1 1 256 14200"
   "server fenced 1 1 64 95500"
+  "server acquire 1 1 1 59500"
+  "server usual-lock 1 1 1 41200"
+  "server permit 1 1 1 116100 --permits 10"
+  "server permit 1 1 1 116100 --permits 100"
+  "server usual-permit 1 1 1 76700"
 )
 
 export CARGO_TARGET_DIR=$PWD/target/instructions
@@ -69,11 +74,12 @@ count_round() {
 
 result=0
 for budget in "${budgets[@]}"; do
-  read -r side call nodes replicas tasks most <<<"$budget"
-  round=$(count_round "$side" --call "$call" --nodes "$nodes" --replicas "$replicas" --tasks "$tasks")
+  read -r side call nodes replicas tasks most options <<<"$budget"
+  read -ra options <<<"$options"
+  round=$(count_round "$side" --call "$call" --nodes "$nodes" --replicas "$replicas" --tasks "$tasks" "${options[@]}")
   each=$((${round:-0} / tasks))
-  printf '%s %-7s %s of %s nodes, %4s tasks: %6s instructions (of %s)\n' \
-    "$side" "$call" "$replicas" "$nodes" "$tasks" "$each" "$most"
+  printf '%s %-12s %s of %s nodes, %4s tasks: %6s instructions (of %s) %s\n' \
+    "$side" "$call" "$replicas" "$nodes" "$tasks" "$each" "$most" "${options[*]}"
   [ "$each" -gt 0 ] && [ "$each" -le "$most" ] || result=1
 done
 exit "$result"

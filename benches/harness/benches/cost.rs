@@ -40,6 +40,9 @@ struct Options {
     /// Replicas per key.
     #[arg(long, default_value = "1")]
     replicas: usize,
+    /// The permits of the semaphore.
+    #[arg(long, default_value = "10")]
+    permits: u16,
     /// Concurrent tasks.
     #[arg(long, default_value = "256")]
     tasks: usize,
@@ -84,6 +87,9 @@ async fn measure(options: Options) -> Result<(), Fault> {
     let (servers, router) = cost::start_with(nodes, replicas, |mut builder| {
         if options.fixed_batches {
             builder = builder.on_current_runtime();
+        }
+        if call == Call::Permit {
+            builder = builder.permits(cost::SEMAPHORE, options.permits);
         }
         builder.retain(retain)
     })

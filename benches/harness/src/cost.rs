@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redis::aio::MultiplexedConnection;
 use ringlock::redis::Fenced as _;
 use ringlock::{Fence, Guard, Router, RouterBuilder};
 use tokio::sync::Barrier;
@@ -58,7 +59,27 @@ pub enum Call {
     Extend,
     /// A fenced pipeline of SET and INCR.
     Fenced,
+    /// An acquire and a release of one permit of [`SEMAPHORE`].
+    Permit,
+    /// The usual lock without ringlock: `SET NX PX`, and a script that releases.
+    UsualLock,
+    /// The usual semaphore without ringlock: a script on a sorted set, and `ZREM`.
+    UsualPermit,
 }
+
+/// The semaphore of [`Call::Permit`].
+pub const SEMAPHORE: &str = "cost:permits";
+
+const USUAL_RELEASE: &str =
+    "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
+
+const USUAL_PERMIT: &str = "
+local time = redis.call('TIME')
+local now = time[1] * 1000 + math.floor(time[2] / 1000)
+redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', now)
+if redis.call('ZCARD', KEYS[1]) >= tonumber(ARGV[2]) then return 0 end
+redis.call('ZADD', KEYS[1], now + ARGV[3], ARGV[1])
+return redis.call('PEXPIRE', KEYS[1], ARGV[3])";
 
 /// Makes tasks send each request together, so that every round forms the same batches.
 struct Lockstep {
@@ -142,8 +163,67 @@ pub async fn repeat(
             })
             .await
         }
+        Call::Permit => {
+            on_each_key(&client, tasks, |(router, together), _| async move {
+                for _ in 0..times {
+                    together.next_round().await?;
+                    let permit = router.permits(SEMAPHORE).acquire().await?;
+                    together.next_request().await;
+                    permit.release().await?;
+                }
+                Ok(())
+            })
+            .await
+        }
         Call::Fenced => write_fenced(server, together, tasks, times).await,
+        Call::UsualLock | Call::UsualPermit => {
+            repeat_usual(call, server, together, tasks, times).await
+        }
     }
+}
+
+async fn connect(server: &Server) -> Result<MultiplexedConnection, Fault> {
+    let patient = redis::AsyncConnectionConfig::new().set_response_timeout(None);
+    let client = redis::Client::open(server.socket_url())?;
+    Ok(client
+        .get_multiplexed_async_connection_with_config(&patient)
+        .await?)
+}
+
+async fn repeat_usual(
+    call: Call,
+    server: &Server,
+    together: Arc<Lockstep>,
+    tasks: usize,
+    times: usize,
+) -> Result<(), Fault> {
+    const TTL_MS: u32 = 10_000;
+    let client = (connect(server).await?, together);
+    on_each_key(&client, tasks, |(mut data, together), key| async move {
+        let is_lock = call == Call::UsualLock;
+        let source = if is_lock { USUAL_RELEASE } else { USUAL_PERMIT };
+        let mut load = redis::cmd("SCRIPT");
+        let script: String = load.arg(("LOAD", source)).query_async(&mut data).await?;
+        for key in fresh_keys(&key, times) {
+            let token = format!("{key:0>32}");
+            let mut pair = [redis::Cmd::new(), redis::Cmd::new()];
+            if is_lock {
+                pair[0].arg(("SET", &key, &token, "NX", "PX", TTL_MS));
+                pair[1].arg(("EVALSHA", &script, 1, &key, &token));
+            } else {
+                pair[0].arg(("EVALSHA", &script, 1, SEMAPHORE, &token, tasks, TTL_MS));
+                pair[1].arg(("ZREM", SEMAPHORE, &token));
+            }
+            together.next_round().await?;
+            for command in pair {
+                if !command.query_async::<bool>(&mut data).await? {
+                    return Err(format!("the server refused {key}").into());
+                }
+            }
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Returns a key for each round. A router that keeps locking one key asks for its waiters at times that
@@ -158,11 +238,7 @@ async fn write_fenced(
     tasks: usize,
     times: usize,
 ) -> Result<(), Fault> {
-    let patient = redis::AsyncConnectionConfig::new().set_response_timeout(None);
-    let data = redis::Client::open(server.socket_url())?
-        .get_multiplexed_async_connection_with_config(&patient)
-        .await?;
-    let client = (data, together);
+    let client = (connect(server).await?, together);
     on_each_key(&client, tasks, |(mut data, together), key| async move {
         let (key, count) = (format!("{{{key}}}"), format!("{{{key}}}:count"));
         let mut write = redis::pipe();
