@@ -8,6 +8,9 @@
 //! blocking that worker. So if no worker comes in time, the connection wakes such callers itself until one
 //! does. Others gain nothing from that, and would starve in the shared queue of a runtime that is merely busy.
 //!
+//! A stream in `main` would be woken by each reply, and park again before the next. So an idle worker wakes
+//! its callers too. They need no worker to run, so they never wait for a busy one.
+//!
 //! A connection's own thread reads each reply at once, however busy the application is. Its callers
 //! would always find it idle, and write their requests one by one. So the connection holds requests
 //! back while many callers are about to run.
@@ -58,6 +61,7 @@ struct Audience {
     runtime: Id,
     /// How long nested callers have been waiting for a worker.
     waited: Duration,
+    has_idle_worker: bool,
 }
 
 /// Callers that have their replies, and have yet to be woken.
@@ -112,6 +116,8 @@ impl Caller {
             match place.nested {
                 None => answered.tasks.extend(waker.take()),
                 Some(caller) if is_overdue(&caller, audience.waited) => {}
+                Some(caller)
+                    if !place.is_task && (caller.is_alone() || !audience.has_idle_worker) => {}
                 Some(caller) => answered.nested.extend(waker.take().zip(Some(caller))),
             }
         });
@@ -165,6 +171,7 @@ impl Relay {
         let audience = Audience {
             runtime: runtime.id(),
             waited: self.relayed.lock().waited(),
+            has_idle_worker: worker::is_any_idle(runtime),
         };
         BATCH.with_borrow_mut(|it| it.0 = Some(audience));
         // The batch ends even in a panic, because other routers share the thread.

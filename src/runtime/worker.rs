@@ -8,12 +8,15 @@ use std::task::{Poll, RawWakerVTable, Waker};
 use tokio::runtime::{self, Handle};
 use tokio::task;
 
+/// A task, or `None` for `block_on`, and what its [`Nested`] callers refer to.
+type Turn = (Option<task::Id>, Arc<()>);
+
 thread_local! {
     /// Recognizes the wakers of tokio's tasks. Set only on workers, which tokio does not tell from blocking threads.
     static TASK_WAKERS: Cell<Option<&'static RawWakerVTable>> = const { Cell::new(None) };
 
     /// The task of the last [`Nested`] caller here.
-    static LAST_TASK: RefCell<Option<(task::Id, Arc<()>)>> = const { RefCell::new(None) };
+    static LAST_TASK: RefCell<Option<Turn>> = const { RefCell::new(None) };
 }
 
 /// Records that the current thread is a worker. Must be awaited directly by a task.
@@ -22,21 +25,25 @@ pub(super) async fn mark() {
     TASK_WAKERS.set(Some(wakers));
 }
 
-/// A caller's place on a worker.
+/// A caller's place in a runtime.
 #[derive(Debug)]
 pub(super) struct Place {
     pub(super) runtime: runtime::Id,
     /// `None` if the caller has the waker of its task.
     pub(super) nested: Option<Nested>,
+    /// False in `block_on`, such as that of `main`.
+    pub(super) is_task: bool,
 }
 
 impl Place {
-    /// Returns `None` unless `waker` belongs to a caller in a task on a worker.
+    /// Returns `None` outside a runtime, and for a task on a thread that is not a worker.
     pub(super) fn current(waker: &Waker) -> Option<Self> {
-        let (wakers, task) = (TASK_WAKERS.get()?, task::try_id()?);
+        let task = task::try_id();
+        let is_nested = task.is_none() || !std::ptr::eq(waker.vtable(), TASK_WAKERS.get()?);
         Some(Self {
             runtime: Handle::try_current().ok()?.id(),
-            nested: (!std::ptr::eq(waker.vtable(), wakers)).then(|| Nested::new(task)),
+            nested: is_nested.then(|| Nested::new(task)),
+            is_task: task.is_some(),
         })
     }
 }
@@ -46,8 +53,8 @@ impl Place {
 pub(super) struct Nested(Weak<()>);
 
 impl Nested {
-    fn new(task: task::Id) -> Self {
-        let join = |last: &RefCell<Option<(task::Id, Arc<()>)>>| {
+    fn new(task: Option<task::Id>) -> Self {
+        let join = |last: &RefCell<Option<Turn>>| {
             let mut last = last.borrow_mut();
             last.take_if(|it| it.0 != task);
             let (_, turn) = last.get_or_insert_with(|| (task, Arc::default()));
@@ -60,4 +67,15 @@ impl Nested {
     pub(super) fn has_yielded(&self) -> bool {
         self.0.strong_count() == 0
     }
+
+    /// Returns true if no other caller waits in the same task or `block_on`.
+    pub(super) fn is_alone(&self) -> bool {
+        self.0.weak_count() <= 1
+    }
+}
+
+/// Returns true if a worker of `runtime` is parked.
+pub(super) fn is_any_idle(runtime: &Handle) -> bool {
+    let metrics = runtime.metrics();
+    (0..metrics.num_workers()).any(|it| metrics.worker_park_unpark_count(it) % 2 == 1)
 }
