@@ -189,6 +189,8 @@ async fn ask_status(node: &dyn Node) -> Result<NodeStatus, NodeErrorKind> {
     }
 }
 
+// A default would silently replace what the wrapped node knows.
+#[deny(clippy::missing_trait_methods)]
 impl Node for AliasedNode {
     fn submit(&self, request: Request, deadline: Instant, reply: ReplyTo) {
         self.current().submit(request, deadline, reply);
@@ -325,6 +327,10 @@ impl Node for AliasedNode {
 
     fn address(&self) -> String {
         self.current().address()
+    }
+
+    fn is_embedded(&self) -> bool {
+        self.alias.is_embedded()
     }
 
     fn close(&self) {
