@@ -107,7 +107,6 @@ impl Guard {
     /// Hands the lease to its caller. From now on it is renewed, if its terms
     /// say so, and other callers of this process queue behind it.
     pub(crate) fn begin(&self, ticket: Option<Ticket<Lease>>) {
-        events::granted(&self.lease.key, self.fence, self.lease.ttl.get());
         let streak = ticket.as_ref().map(|ticket| ticket.streak);
         let queues = &self.leases.queues;
         self.lease
@@ -121,6 +120,8 @@ impl Guard {
             self.leases.add_unqueued(&self.lease);
         }
         self.lease.start_keep_alive();
+        // Last, because the log may be slow.
+        events::granted(&self.lease.key, self.fence, self.lease.ttl.get());
     }
 
     pub(crate) fn lease(&self) -> &Arc<Lease> {
