@@ -257,7 +257,7 @@ impl Router {
     /// see [`ringlock::Router::graceful_shutdown`](crate::Router::graceful_shutdown).
     pub fn graceful_shutdown(&self, timeout: Duration) -> ShutdownReport {
         let shutdown = self.0.router.graceful_shutdown(timeout);
-        self.0.run(shutdown).unwrap_or_default()
+        self.0.finish(shutdown).unwrap_or_default()
     }
 
     /// Closes the router and all handles to it, and waits for releases in flight; see

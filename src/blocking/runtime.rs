@@ -30,7 +30,7 @@ impl BackgroundRuntime {
             executor.spawn(async { _ = sender.send(connector.connect_in_task().await) });
             connected.await.unwrap_or(Err(Error::Closed))
         };
-        block_on(&executor, connect)??;
+        block_on(&executor, connect)?.inspect_err(|_| flush_log(&executor))?;
         Ok(Self { router, executor })
     }
 
@@ -46,6 +46,18 @@ impl BackgroundRuntime {
         // A forked child has no copy of the router's thread.
         self.router.check_origin()?;
         block_on(&self.executor, work)
+    }
+
+    /// Like [`run`](Self::run), for the router's last work.
+    pub(super) fn finish<T: Send>(&self, work: impl Future<Output = T> + Send) -> Result<T, Error> {
+        self.run(work).inspect(|_| flush_log(&self.executor))
+    }
+}
+
+/// Without a runtime, nothing else waits for the log before the exit.
+fn flush_log(executor: &Executor) {
+    if !helper::must_not_block() {
+        executor.application.exit_work.flush_log();
     }
 }
 
@@ -86,14 +98,10 @@ fn on_new_thread<T: Send>(run: impl FnOnce() -> T + Send) -> Result<T, Error> {
 
 impl Drop for BackgroundRuntime {
     fn drop(&mut self) {
-        let _ = self.run(async {
+        let _ = self.finish(async {
             self.router.finish_first_steps().await;
             self.router.drained().await
         });
-        // Without a runtime, this is the last step before the exit.
-        if self.router.check_origin().is_ok() && !helper::must_not_block() {
-            self.executor.application.exit_work.flush_log();
-        }
     }
 }
 
