@@ -8,7 +8,7 @@
 //! blocking that worker. So if no worker comes in time, the connection wakes such callers itself until one
 //! does. Others gain nothing from that, and would starve in the shared queue of a runtime that is merely busy.
 //!
-//! A stream in `main` would be woken by each reply, and park again before the next. So an idle worker wakes
+//! A large stream in `main` would be woken by each reply, and park again before the next. So an idle worker wakes
 //! its callers too. They need no worker to run, so they never wait for a busy one.
 //!
 //! A connection's own thread reads each reply at once, however busy the application is. Its callers
@@ -36,6 +36,9 @@ const MIN_BATCH: usize = 3;
 
 /// From this many callers that have their replies and have yet to run, the runtime counts as busy.
 const MIN_BUSY: usize = 4;
+
+/// For a smaller stream in `main`, the hop through a worker would cost more than it saves.
+const MIN_MAIN_STREAM: usize = 64;
 
 /// How long a nested caller waits for a worker. The timer adds up to 2 ms.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(1);
@@ -117,7 +120,8 @@ impl Caller {
                 None => answered.tasks.extend(waker.take()),
                 Some(caller) if is_overdue(&caller, audience.waited) => {}
                 Some(caller)
-                    if !place.is_task && (caller.is_alone() || !audience.has_idle_worker) => {}
+                    if !place.is_task
+                        && (caller.callers() < MIN_MAIN_STREAM || !audience.has_idle_worker) => {}
                 Some(caller) => answered.nested.extend(waker.take().zip(Some(caller))),
             }
         });

@@ -68,9 +68,9 @@ impl Nested {
         self.0.strong_count() == 0
     }
 
-    /// Returns true if no other caller waits in the same task or `block_on`.
-    pub(super) fn is_alone(&self) -> bool {
-        self.0.weak_count() <= 1
+    /// Returns how many callers wait in the same task or `block_on`.
+    pub(super) fn callers(&self) -> usize {
+        self.0.weak_count()
     }
 }
 

@@ -254,6 +254,25 @@ async fn a_stream_in_another_executor_needs_no_worker() {
     }
 }
 
+/// The worker is idle at first, and blocks while replies arrive.
+#[test]
+fn a_stream_in_main_needs_no_worker() {
+    let (cluster, [_, runtime]) = (Cluster::start(Arm::Redis, 1), smallest_runtimes());
+    let router = runtime.block_on(cluster.router(1));
+    for blocked_after in 0..20 {
+        let (resume, resumed) = mpsc::channel();
+        let calls = (0..400_u64).map(|key| router.with(key, async |_| ()));
+        let mut calls = futures_util::stream::iter(calls).buffer_unordered(200);
+        for _ in 0..blocked_after {
+            runtime.block_on(calls.next()).unwrap().unwrap();
+        }
+        let worker = runtime.spawn(async move { resumed.recv_timeout(4 * TEST_TIMEOUT) });
+        assert!(runtime.block_on(calls.all(async |call| call.is_ok())));
+        resume.send(()).expect("the worker is still blocked");
+        runtime.block_on(worker).unwrap().unwrap();
+    }
+}
+
 #[test]
 fn local_tasks_need_no_worker() {
     let (cluster, [_, runtime]) = (Cluster::start(Arm::Redis, 1), smallest_runtimes());
