@@ -62,6 +62,8 @@ pub struct RedisOptions {
     pub(crate) manual_promotion: bool,
     /// The usual TTL of the router's leases, which bounds the queueing inside the server.
     pub(crate) ttl: Duration,
+    /// See [`RouterConfig::node_timeout`](crate::RouterConfig::node_timeout). A long one raises that bound.
+    pub(crate) node_timeout: Option<Duration>,
     /// Whether the router is configured with no other node.
     pub(crate) is_only_node: bool,
 }
@@ -91,6 +93,7 @@ impl Default for RedisOptions {
             proof_times: Times::configured(defaults.max_ttl, defaults.view_lease),
             manual_promotion: defaults.manual_promotion,
             ttl: defaults.ttl,
+            node_timeout: defaults.node_timeout,
             is_only_node: true,
         }
     }
@@ -114,6 +117,7 @@ impl RedisOptions {
             proof_times: Times::configured(config.router.max_ttl, config.router.view_lease),
             manual_promotion: config.router.manual_promotion,
             ttl: config.router.ttl,
+            node_timeout: config.router.node_timeout,
             is_only_node: config.nodes.len() == 1,
         }
     }

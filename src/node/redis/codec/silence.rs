@@ -41,6 +41,12 @@ impl Silence {
         }
     }
 
+    /// Discounts the usual `queueing` of a busy server, during which it answers other clients.
+    pub(crate) fn after(mut self, queueing: Duration) -> Self {
+        self.for_requests = self.for_requests + queueing;
+        self
+    }
+
     /// Returns the time from which the timeouts of requests count.
     pub(crate) fn heard_at(self) -> Instant {
         self.for_requests

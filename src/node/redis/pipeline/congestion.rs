@@ -8,9 +8,8 @@
 //! The minimum must be able to rise, because the network path may change. A lasting queue looks the same,
 //! so the rise is bounded by a fraction of the TTL. Renewals would otherwise wait ever longer.
 //!
-//! Many routers can exceed that bound with one batch each. So long before it is reached, a batch takes
-//! fewer acquires, in proportion to the queueing. Its reply then still arrives within the node timeout.
-//! Renewals and releases can always fill a batch.
+//! Many routers can exceed that bound with one batch each. So a batch takes only as many acquires as the
+//! server would answer within it. Renewals and releases can always fill a batch.
 
 use std::time::Duration;
 
@@ -49,8 +48,12 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 /// Each reply raises `base_rtt` by one part in this many, because the network path may change.
 const AGING: u32 = 64;
 
-/// The window accepts queueing of up to one part in this many of the TTL.
-const QUEUEING_PER_TTL: u32 = 20;
+/// The window accepts queueing of up to the node timeout, but between these parts of the TTL. A path that
+/// grows by less must not slow the router.
+const QUEUEING_PER_TTL: [u32; 2] = [20, 8];
+
+/// The share of that bound at which the acquires aim. The rest is for their releases, and for renewals.
+const ACQUIRE_SHARE: f32 = 0.7;
 
 /// The timing of a batch in flight.
 #[derive(Clone, Copy, Debug)]
@@ -88,8 +91,8 @@ pub(crate) struct Window {
     /// Timely replies since the window last changed.
     in_time: u32,
     base_rtt: Duration,
-    /// How far `base_rtt` may rise above `min_rtt`, and the queueing from which batches shrink.
-    max_rise: Duration,
+    /// The bound of the latency above `min_rtt`.
+    max_queueing: Duration,
     /// The shortest round trip ever. Unlike `base_rtt` it does not age, so that load cannot make a
     /// nearby server look distant.
     min_rtt: Option<Duration>,
@@ -105,13 +108,14 @@ pub(crate) struct Window {
 
 impl Window {
     /// Creates the window of a router whose leases last for `ttl`.
-    pub(crate) fn new(ttl: Duration) -> Self {
+    pub(crate) fn new(ttl: Duration, node_timeout: Option<Duration>) -> Self {
+        let [min, max] = QUEUEING_PER_TTL.map(|parts| ttl / parts);
         Self {
             batches: MAX_NEARBY_BATCHES,
             acquires: MAX_BATCH,
             in_time: 0,
             base_rtt: Duration::MAX,
-            max_rise: ttl / (QUEUEING_PER_TTL * SLOW_RTT_FACTOR),
+            max_queueing: node_timeout.unwrap_or_default().clamp(min, max),
             min_rtt: None,
             limit: MAX_NEARBY_BATCHES,
             expected: Duration::ZERO,
@@ -138,6 +142,13 @@ impl Window {
     /// Returns the expected latency without the stalls of this process.
     pub(crate) fn server_latency(&self) -> Duration {
         self.server_latency
+    }
+
+    /// Returns how long batches have lately queued inside the server, up to the bound.
+    pub(crate) fn queueing(&self) -> Duration {
+        let unloaded = self.min_rtt.unwrap_or_default() + JITTER_MARGIN;
+        let queueing = self.server_latency.saturating_sub(unloaded);
+        queueing.min(self.max_queueing)
     }
 
     /// Returns the round-trip time if the server is distant.
@@ -171,10 +182,10 @@ impl Window {
         let min_rtt = self.min_rtt.unwrap_or(whole);
         let queueing = took.saturating_sub(min_rtt + JITTER_MARGIN);
         let size = load.requests as f32 / load.batches as f32;
-        let acquires = size * self.max_rise.div_duration_f32(queueing);
+        let acquires = size * ACQUIRE_SHARE * self.max_queueing.div_duration_f32(queueing);
         self.acquires = (acquires as usize).clamp(MIN_ACQUIRES, MAX_BATCH);
         let is_slow = |base_rtt| took > SLOW_RTT_FACTOR * base_rtt + JITTER_MARGIN;
-        let highest = min_rtt + self.max_rise;
+        let highest = min_rtt + self.max_queueing / SLOW_RTT_FACTOR;
         // A queue beyond the bound leaves no time to await the effect of each step.
         if round_trip.sent_at < self.shrunk_at && !is_slow(highest) {
             return;
@@ -184,8 +195,7 @@ impl Window {
             if self.batches == 1 {
                 self.base_rtt = took / SLOW_RTT_FACTOR;
             }
-            // Halving the unused part of the window would have no effect.
-            self.batches = (self.batches.min(load.batches as u32) / 2).max(1);
+            self.batches = (self.batches / 2).max(1);
             self.shrunk_at = now;
             self.in_time = 0;
         } else {
@@ -238,7 +248,7 @@ mod tests {
 
     #[test]
     fn a_quick_server_gets_all_at_once() {
-        let mut window = Window::new(TTL);
+        let mut window = Window::new(TTL, None);
         last_took(
             &mut window,
             Instant::default(),
@@ -253,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_slow_server_gets_little_and_a_quick_one_much_again() {
-        let mut window = Window::new(TTL);
+        let mut window = Window::new(TTL, None);
         let start = Instant::default();
         last_took(&mut window, start, Duration::from_micros(100), 50);
         let slow = Duration::from_millis(15);
@@ -270,7 +280,7 @@ mod tests {
     fn a_lasting_overload_queues_for_only_a_fraction_of_the_ttl() {
         let each = Duration::from_millis(200);
         for batches in [100, 1_000, 10_000] {
-            let (mut window, start) = (Window::new(TTL), Instant::default());
+            let (mut window, start) = (Window::new(TTL, None), Instant::default());
             window.answered(
                 RoundTrip::new(start),
                 full(1),
@@ -287,7 +297,7 @@ mod tests {
         // The server's queue has one batch of each router: its window, its size, and when it was sent.
         let mut queue = std::collections::VecDeque::new();
         for _ in 0..30 {
-            let mut window = Window::new(TTL);
+            let mut window = Window::new(TTL, None);
             window.answered(RoundTrip::new(now), lone(1), now + each);
             queue.push_back((window, 1, now));
         }
@@ -296,24 +306,27 @@ mod tests {
             now = now + each * size as u32;
             window.answered(RoundTrip::new(sent_at), lone(size), now);
             let took = now.saturating_since(sent_at);
-            assert!(turn < 150 || took <= TTL / 20, "{took:?} in turn {turn}");
+            assert!(turn < 150 || took <= TTL / 10, "{took:?} in turn {turn}");
             let size = window.acquires();
             queue.push_back((window, size, now));
         }
     }
 
     #[test]
-    fn the_first_slow_reply_halves_what_is_in_flight() {
-        let (mut window, start) = (Window::new(TTL), Instant::default());
-        let after = |millis| start + Duration::from_millis(millis);
-        window.answered(RoundTrip::new(start), lone(1), after(4));
-        window.answered(RoundTrip::new(start), full(6), after(50));
-        assert!(window.has_room(2) && !window.has_room(3));
+    fn a_path_that_grows_by_less_than_the_node_timeout_gets_full_batches() {
+        let (mut window, mut now) = (Window::new(TTL, None), Instant::default());
+        for rtt in std::iter::once(1).chain([300; 3_000]) {
+            let sent = RoundTrip::new(now);
+            now = now + Duration::from_millis(rtt);
+            window.answered(sent, full(1), now);
+            assert_eq!(window.acquires(), MAX_BATCH);
+        }
+        assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1));
     }
 
     #[test]
     fn one_timely_reply_after_a_pause_allows_full_batches() {
-        let (mut window, start) = (Window::new(TTL), Instant::default());
+        let (mut window, start) = (Window::new(TTL, None), Instant::default());
         let (rtt, resumed) = (Duration::from_millis(80), start + TTL);
         window.answered(RoundTrip::new(start), lone(1), start + rtt);
         window.answered(RoundTrip::new(start), lone(1), resumed);
@@ -324,7 +337,7 @@ mod tests {
 
     #[test]
     fn one_quick_reply_proves_that_a_server_is_nearby() {
-        let (mut window, start) = (Window::new(TTL), Instant::default());
+        let (mut window, start) = (Window::new(TTL, None), Instant::default());
         let rtt = Duration::from_millis(10);
         window.answered(RoundTrip::new(start), full(1), start + rtt);
         assert!(window.distant_rtt().is_some());
@@ -343,7 +356,7 @@ mod tests {
 
     #[test]
     fn one_batch_is_always_allowed() {
-        let mut window = Window::new(TTL);
+        let mut window = Window::new(TTL, None);
         let second = Duration::from_secs(1);
         last_took(&mut window, Instant::default(), second, 30);
         assert!(window.has_room(0));
@@ -351,7 +364,7 @@ mod tests {
 
     #[test]
     fn a_long_round_trip_is_not_slowness() {
-        let mut window = Window::new(TTL);
+        let mut window = Window::new(TTL, None);
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_millis(10 * batch);
             window.answered(
@@ -367,7 +380,7 @@ mod tests {
     #[test]
     fn a_stall_is_not_slowness() {
         let [round_trip, stall] = [80, 500].map(Duration::from_millis);
-        let mut window = Window::new(TTL);
+        let mut window = Window::new(TTL, None);
         for batch in 0..200 {
             let sent_at = Instant::default() + Duration::from_secs(batch);
             let (mut trip, mut now) = (RoundTrip::new(sent_at), sent_at + round_trip);
@@ -390,7 +403,7 @@ mod tests {
 
     #[test]
     fn the_window_reopens_soon_after_the_path_has_become_longer() {
-        let (mut window, mut now) = (Window::new(TTL), Instant::default());
+        let (mut window, mut now) = (Window::new(TTL, None), Instant::default());
         for rtt in std::iter::once(1).chain([100; 30]) {
             let sent = RoundTrip::new(now);
             now = now + Duration::from_millis(rtt);

@@ -48,6 +48,7 @@ use crate::node::redis::connection::handshake::Connection;
 use crate::node::redis::connection::stream::{Receiver, Sender};
 use crate::node::redis::pipeline::backlog::Backlog;
 use crate::node::redis::pipeline::completion::{Completion, Server, complete, mark_unreplicated};
+use crate::node::redis::pipeline::congestion::Window;
 use crate::node::redis::pipeline::identity_check;
 use crate::node::redis::pipeline::identity_check::{Checks, Count, ReplyTrust};
 use crate::node::redis::pipeline::inbox::{Inbox, Next};
@@ -126,7 +127,7 @@ impl<'a> ConnectionReader<'a> {
             status.clone(),
             checks,
             sender.socket(),
-            pipeline.ttl,
+            Window::new(pipeline.ttl, pipeline.node_timeout),
         );
         let mut reader = Self {
             pipeline,
@@ -272,10 +273,11 @@ impl<'a> ConnectionReader<'a> {
         // Silence counts only from the oldest request, which a stalled process sends late.
         let asked_at = self.in_flight.front().map_or(now, |oldest| oldest.sent_at);
         self.silence.discount_until(asked_at);
-        self.pipeline.expire(now, self.silence.heard_at());
+        let silence = self.silence.after(self.pipeline.queueing());
+        self.pipeline.expire(now, silence.heard_at());
         let mut is_stuck = false;
         for group in self.trust.held().chain(&mut self.in_flight) {
-            is_stuck |= group.expire(now, self.silence);
+            is_stuck |= group.expire(now, silence);
         }
         // The writer refuses locks on an absent server locally, so no reply to them would ever show
         // that another process has readmitted it.

@@ -74,6 +74,7 @@ pub(crate) struct Pipeline {
     pub(crate) attempts: ConnectAttempts,
     /// See [`RedisOptions::ttl`].
     pub(crate) ttl: Duration,
+    pub(crate) node_timeout: Option<Duration>,
     is_only_node: bool,
     /// The longest ttl of any lock, in milliseconds. 0 selects the default.
     longest_ttl: AtomicU64,
@@ -181,6 +182,7 @@ impl Pipeline {
         Self {
             meter,
             ttl: options.ttl,
+            node_timeout: options.node_timeout,
             is_only_node: options.is_only_node,
             state: Mutex::new(state),
             ..Self::default()
@@ -465,6 +467,13 @@ impl Pipeline {
     /// See [`Queue::postpone`].
     pub(crate) fn postpone(&self, delay: Duration) {
         self.state.lock().queue.postpone(delay);
+    }
+
+    /// See [`Window::queueing`](super::congestion::Window::queueing).
+    pub(crate) fn queueing(&self) -> Duration {
+        let mut state = self.state.lock();
+        let writer = state.open_writer();
+        writer.map_or(Duration::ZERO, |it| it.window.queueing())
     }
 
     /// Fails the queued requests that have timed out. The server last replied at `heard_at`.

@@ -87,7 +87,7 @@ pub(crate) struct Writer {
     /// When the last STATUS becomes too old to show that a release reaches the replicas.
     read_seal_at: Instant,
     pub(crate) checks: Checks,
-    window: Window,
+    pub(crate) window: Window,
     in_flight: InFlight,
     /// When the next heartbeat is due. See [`HEARTBEAT_INTERVAL`].
     pub(crate) heartbeat: Option<Instant>,
@@ -126,7 +126,7 @@ impl Writer {
         status: NodeStatus,
         checks: Checks,
         socket: Option<Arc<Socket>>,
-        ttl: Duration,
+        window: Window,
     ) -> Self {
         Self {
             capabilities: dialect.capabilities,
@@ -138,7 +138,7 @@ impl Writer {
             read_clock_at: clock::now() + READ_INTERVAL,
             read_seal_at: clock::now() + SEAL_CHECK_INTERVAL,
             checks,
-            window: Window::new(ttl),
+            window,
             in_flight: InFlight::default(),
             heartbeat: None,
             usual_size: 0.0,
