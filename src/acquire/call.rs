@@ -499,8 +499,9 @@ impl AcquireCall<'_> {
         metrics: &mut CallMetrics,
     ) -> Result<Guard, Error> {
         self.check_still_valid(&guard)?;
-        metrics.granted(|| guard.waited_since(self.limits.started));
         guard.begin(turn);
+        metrics.granted(|| guard.waited_since(self.limits.started));
+        guard.announce();
         Ok(guard)
     }
 }

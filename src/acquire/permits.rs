@@ -320,8 +320,9 @@ impl Call for AcquirePermit {
         for guard in &guards {
             call.call_for(&call.semaphore).check_still_valid(guard)?;
         }
-        metrics.granted(|| clock::now().saturating_since(call.limits.started));
         guards.iter().for_each(|guard| guard.begin(None));
+        metrics.granted(|| clock::now().saturating_since(call.limits.started));
+        guards.iter().for_each(Guard::announce);
         let timer = self.semaphores.history.start_hold(&call.semaphore);
         Ok(PermitGuard::new(guards, timer))
     }

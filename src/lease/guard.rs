@@ -120,7 +120,10 @@ impl Guard {
             self.leases.add_unqueued(&self.lease);
         }
         self.lease.start_keep_alive();
-        // Last, because the log may be slow.
+    }
+
+    /// Emits the grant event. The log and the metrics may be slow, so all leases of the call must have begun.
+    pub(crate) fn announce(&self) {
         events::granted(&self.lease.key, self.fence, self.lease.ttl.get());
     }
 

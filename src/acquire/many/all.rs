@@ -13,6 +13,7 @@ use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
 use crate::error::Error;
 use crate::lease::cancel::unless_lost;
+use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{IntoKey, Key};
@@ -233,8 +234,9 @@ impl Call for AcquireAll {
         // The wait bounds the loop.
         loop {
             if let Some(guards) = call.win(keys).await? {
-                metrics.granted(|| clock::now().saturating_since(limits.started));
                 guards.iter().for_each(|guard| guard.begin(None));
+                metrics.granted(|| clock::now().saturating_since(limits.started));
+                guards.iter().for_each(Guard::announce);
                 // A key that needed more attempts has recorded them.
                 if guards.iter().all(|guard| guard.attempts() == 1) {
                     events::attempts(1);

@@ -356,6 +356,49 @@ async fn a_blocked_log_stops_no_renewal() {
     block_through_renewals(&guard);
 }
 
+/// A log whose write of a grant blocks until the router has renewed a number of leases.
+struct SlowGrantLog(Router, u64);
+
+impl<S: tracing::Subscriber> Layer<S> for SlowGrantLog {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        if event.metadata().fields().field("ttl_ms").is_some() {
+            wait_until(TEST_TIMEOUT, "the renewals", || {
+                self.0.stats().extended >= self.1
+            });
+        }
+    }
+}
+
+#[tokio::test]
+async fn leases_are_renewed_while_their_grants_are_logged() {
+    ringlock_test_support::share_callsites();
+    let cluster = Cluster::start(Arm::Redis, 1);
+    for keys in [1, 2] {
+        let router = cluster.router(1).await;
+        // Four renewals take longer than a TTL.
+        let log = SlowGrantLog(router.clone(), 4 * keys);
+        let _default = tracing::subscriber::set_default(tracing_subscriber::registry().with(log));
+        let (ttl, work) = (2 * RENEWED_TTL, async || router.stats().extended);
+        let renewals = match keys {
+            1 => {
+                router
+                    .acquire(KEY)
+                    .ttl(ttl)
+                    .with(async |_| work().await)
+                    .await
+            }
+            _ => {
+                router
+                    .acquire_all(0..keys)
+                    .ttl(ttl)
+                    .with(async |_| work().await)
+                    .await
+            }
+        };
+        assert!(renewals.unwrap() >= 4 * keys);
+    }
+}
+
 /// Many replies at once make the connection hold its next requests for the callers, which never get to run.
 #[tokio::test]
 async fn a_request_is_sent_although_its_caller_blocks_a_busy_runtime() {
