@@ -264,7 +264,7 @@ impl Router {
     /// [`ringlock::Router::shutdown`](crate::Router::shutdown).
     pub fn shutdown(self) -> bool {
         let shutdown = self.0.router.clone().shutdown();
-        self.0.run(shutdown).unwrap_or(false)
+        self.0.finish(shutdown).unwrap_or(false)
     }
 }
 
