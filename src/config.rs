@@ -164,7 +164,8 @@ pub struct RouterConfig {
     /// lease's TTL, clamped to between 50 ms and 1 s.
     ///
     /// A node that is still replying to other requests counts as busy. Callers with a `wait` keep
-    /// waiting for a busy node, for up to half the TTL.
+    /// waiting for a busy node, for up to half the TTL. A node that has lately been slow gets that
+    /// delay on top of the timeout.
     #[serde(with = "duration::option", skip_serializing_if = "Option::is_none")]
     pub node_timeout: Option<Duration>,
     /// How long [`connect`](crate::Router::connect) waits for enough nodes to respond. This

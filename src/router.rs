@@ -205,8 +205,9 @@ impl Router {
     /// contention, or [`Error::NoQuorum`] if a node has failed.
     ///
     /// If this process already holds the key, no server is contacted. The timeout for each node is
-    /// `router.node_timeout`, by default 5% of the TTL, clamped to between 50 ms and 1 s. If nodes
-    /// are unresponsive during a membership change, the call can take three times as long. A
+    /// `router.node_timeout`, by default 5% of the TTL, clamped to between 50 ms and 1 s, and up to twice
+    /// that for a node that has lately been slow. If nodes are unresponsive during a membership change, the call
+    /// can take three times as long. A
     /// process that has held a key many times in a row yields it to other processes first: see
     /// `router.max_local_handoffs`.
     #[doc(alias = "try_lock")]

@@ -179,7 +179,7 @@ impl RouterBuilder {
     }
 
     /// Sets how long a node with pending requests may go without replying. The default is 5% of the
-    /// TTL, clamped to between 50 ms and 1 s.
+    /// TTL, clamped to between 50 ms and 1 s. A node that has lately been slow gets that delay on top.
     pub fn node_timeout(mut self, node_timeout: Duration) -> Self {
         self.config.router.node_timeout = Some(node_timeout);
         self

@@ -52,6 +52,9 @@ const AGING: u32 = 64;
 /// grows by less must not slow the router.
 const QUEUEING_PER_TTL: [u32; 2] = [20, 8];
 
+/// However short the TTL, a node timeout counts up to this. It covers the longest supported round trip.
+const MIN_QUEUEING_CAP: Duration = Duration::from_millis(500);
+
 /// The share of that bound at which the acquires aim. The rest is for their releases, and for renewals.
 const ACQUIRE_SHARE: f32 = 0.7;
 
@@ -110,6 +113,7 @@ impl Window {
     /// Creates the window of a router whose leases last for `ttl`.
     pub(crate) fn new(ttl: Duration, node_timeout: Option<Duration>) -> Self {
         let [min, max] = QUEUEING_PER_TTL.map(|parts| ttl / parts);
+        let max = max.max(MIN_QUEUEING_CAP);
         Self {
             batches: MAX_NEARBY_BATCHES,
             acquires: MAX_BATCH,
@@ -313,8 +317,13 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_grows_by_less_than_the_node_timeout_gets_full_batches() {
-        let (mut window, mut now) = (Window::new(TTL, None), Instant::default());
+    fn a_path_that_grows_to_the_longest_supported_one_keeps_its_window() {
+        keeps_its_window(Window::new(TTL, None));
+        keeps_its_window(Window::new(TTL / 10, Some(TTL / 20)));
+    }
+
+    fn keeps_its_window(mut window: Window) {
+        let mut now = Instant::default();
         for rtt in std::iter::once(1).chain([300; 3_000]) {
             let sent = RoundTrip::new(now);
             now = now + Duration::from_millis(rtt);
@@ -322,6 +331,19 @@ mod tests {
             assert_eq!(window.acquires(), MAX_BATCH);
         }
         assert!(window.has_room(MAX_NEARBY_BATCHES as usize - 1));
+    }
+
+    #[test]
+    fn only_the_queueing_prolongs_a_timeout_and_only_up_to_the_bound() {
+        for (took, expected) in [(80, 0), (300, 200), (3_000, 500)] {
+            let (mut window, start) = (Window::new(TTL, None), Instant::default());
+            for millis in std::iter::once(80).chain([took; 100]) {
+                let now = start + Duration::from_millis(millis);
+                window.answered(RoundTrip::new(start), lone(1), now);
+            }
+            let error = window.queueing().abs_diff(Duration::from_millis(expected));
+            assert!(error < Duration::from_millis(1), "{window:?}");
+        }
     }
 
     #[test]
