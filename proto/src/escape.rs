@@ -13,20 +13,33 @@ pub fn for_display(text: &[u8], max: usize) -> String {
     for chunk in text.utf8_chunks() {
         let valid = redact(chunk.valid());
         let invalid = chunk.invalid().iter().map(Err);
+        let mut follows_script = false;
         for part in valid.chars().map(Ok).chain(invalid) {
             if out.len() >= max {
                 return out + "…";
             }
+            let is_joined = follows_script && part.is_ok_and(joins_previous);
+            follows_script =
+                is_joined || part.is_ok_and(|it| !it.is_ascii() && it.escape_debug().len() == 1);
             // Writing to a `String` does not fail.
             _ = match part {
                 // Printable ASCII is unchanged, including quotes and backslashes.
                 Ok(char @ ' '..='~') => out.write_char(char),
+                Ok(char) if is_joined => out.write_char(char),
                 Ok(char) => write!(out, "{}", char.escape_debug()),
                 Err(byte) => write!(out, "\\x{byte:02x}"),
             };
         }
     }
     out
+}
+
+/// Returns true for a combining mark or a joiner, which emoji and many scripts need. After ASCII it is escaped,
+/// because it would make two keys look alike.
+fn joins_previous(char: char) -> bool {
+    // Unlike that of a `char`, this escape leaves a mark alone that is not the first.
+    let is_shown = String::from_iter(['a', char]).escape_debug().count() == 2;
+    is_shown || matches!(char, '\u{200c}' | '\u{200d}')
 }
 
 /// Returns `text` as a single shell word, quoted if necessary.
