@@ -58,3 +58,11 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: node {{ $labels.node }} cannot keep up with its callers"
+
+      # A leader holds its lease for as long as it runs.
+      - alert: RinglockLeaseHeldLong
+        expr: max by (job, instance, kind) (ringlock_oldest_lease_seconds{kind!="election"}) > 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} has held a {{ $labels.kind }} lease for over an hour"

@@ -20,7 +20,7 @@ packages=(--workspace --exclude ringlock-modes --exclude ringlock-model --all-fe
 nextest=(with_signals cargo nextest run "${packages[@]}")
 # The other ignored tests only need more than redis-server, or an idle machine.
 nightly='test(/::(locks_under_load_for_minutes|idle_leases_are_limited|no_renewed_lease_is_lost)$/)
-  | test(/::(the_events_at_the_default_times|ordinary_events|for_every_pair_of_conditions)$/)
+  | test(/::(the_events_at_the_default_times|ordinary_events|the_page_in_a_browser|for_every_pair_of_conditions)$/)
   | test(/::the_readme_works_with_(a_git_url|the_packed_crates)$/)'
 
 run_tests() {
@@ -77,7 +77,7 @@ scripts/platforms.sh windows
 
 say "scripts"
 command -v shellcheck >/dev/null || install_package shellcheck ShellCheck shellcheck shellcheck
-shellcheck --external-sources scripts/compare.sh scripts/filters.sh scripts/nightly.sh
+shellcheck --external-sources scripts/browser.sh scripts/compare.sh scripts/filters.sh scripts/nightly.sh
 
 say "alert rules"
 command -v promtool >/dev/null ||
@@ -86,6 +86,9 @@ promtool check rules dashboards/alerts.yml
 promtool test rules tests/alerts.yml
 
 run_tests
+
+say "status page"
+scripts/browser.sh
 
 say "slow tests"
 # Every test that the filter in .config/nextest.toml leaves out.

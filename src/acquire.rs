@@ -121,6 +121,7 @@ struct RareSettings {
     attempt_limiter: Option<Arc<AttemptLimiter>>,
     is_shared: bool,
     is_second_try: bool,
+    is_election: bool,
 }
 
 static DEFAULT_RARE_SETTINGS: RareSettings = RareSettings::DEFAULTS;
@@ -140,6 +141,7 @@ impl RareSettings {
         attempt_limiter: None,
         is_shared: false,
         is_second_try: false,
+        is_election: false,
     };
 
     /// Returns true if the key may stay locked after the lease ends (R5).

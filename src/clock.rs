@@ -97,6 +97,16 @@ pub(crate) fn wall() -> Duration {
     std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
+/// Returns [`wall`] as a token stores it.
+pub(crate) fn unix_seconds() -> u32 {
+    u32::try_from(wall().as_secs()).unwrap_or(0)
+}
+
+/// Returns the whole seconds since the Unix `time`, which is of another machine's clock and may be ahead.
+pub fn age(time: Duration) -> Duration {
+    Duration::from_secs(wall().saturating_sub(time).as_secs())
+}
+
 /// Converts `remaining` to a deadline on tokio's clock. That clock is read before `remaining` is
 /// called, so the deadline can be early but never late.
 pub(crate) fn deadline(remaining: impl FnOnce() -> Duration) -> std::time::Instant {

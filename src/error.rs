@@ -15,7 +15,7 @@ pub(crate) use crate::error::node_cause::Causes;
 pub use crate::error::node_cause::{Cause, KeptOut, NodeCause};
 pub(crate) use crate::error::phrases::whole_millis;
 use crate::error::phrases::{
-    AttemptSummary, FirstExpiry, HolderName, Needed, QueuePlace, Reached, RemainingTime,
+    AttemptSummary, FirstExpiry, HolderName, Needed, Reached, RemainingTime, WaitersAhead,
 };
 #[doc(inline)]
 pub use crate::proto::lease::Loss;
@@ -412,11 +412,11 @@ fn gave_up(
     last: &Error,
     f: &mut fmt::Formatter<'_>,
 ) -> fmt::Result {
-    let ahead = match last {
+    let place = match last {
         Error::Contended { holder, .. } | Error::Exhausted { holder, .. } => {
-            holder.as_ref().map_or(0, Holder::waiters_ahead)
+            holder.as_ref().and_then(Holder::queue_place)
         }
-        _ => 0,
+        _ => None,
     };
     if let Error::Contended { key, .. }
     | Error::Exhausted { key, .. }
@@ -427,14 +427,16 @@ fn gave_up(
     {
         write!(f, "{key}: ")?;
     }
-    match (*attempts, ahead) {
+    match (*attempts, place) {
         _ if matches!(last, Error::NotReady { .. }) => {
             write!(f, "gave up after {:?}", whole_millis(*waited))?
         }
-        (0, 1..) => write!(f, "gave up after {:?}", whole_millis(*waited))?,
+        (0, Some(_)) => write!(f, "gave up after {:?}", whole_millis(*waited))?,
         _ => write!(f, "gave up after {}", AttemptSummary(*attempts, *waited))?,
     }
-    write!(f, "{}", QueuePlace(ahead))?;
+    if let Some(place) = place {
+        write!(f, "{}", WaitersAhead(place))?;
+    }
     append_source(f, last)
 }
 

@@ -77,7 +77,7 @@ mod runtime;
 mod telemetry;
 
 pub use acquire::election::{Election, Term};
-pub use acquire::inspect::HeldKey;
+pub use acquire::inspect::{HeldKey, KeyHolder};
 pub use acquire::many::{AcquireAll, AcquireMany, Gathering, GuardSet, Outcomes};
 pub use acquire::permits::{AcquirePermit, PermitGuard, Permits};
 pub use acquire::watch::Holders;
@@ -86,6 +86,7 @@ pub use config::{Config, IntoConfig};
 pub use error::{Error, Loss, Result};
 pub use lease::{Guard, Released, Renewals, ShutdownReport, WithError};
 pub use node::MemoryNode;
+pub use node::crowd::KeyWaiter;
 pub use rebalancer::{Change, Plan, Rebalancer};
 use ringlock_proto as proto;
 #[doc(inline)]
@@ -103,6 +104,7 @@ pub use {errors::*, settings::*};
 /// What the CLI, the tests and the benchmarks need beyond the API. Any release may change it.
 #[doc(hidden)]
 pub mod unstable {
+    pub use crate::clock::age;
     pub use crate::config::parse_duration;
     pub use crate::runtime::thread::shared_runtimes;
 

@@ -22,6 +22,7 @@ pub use crate::proto::node::message::{Answer, Reply, Request};
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeState};
 use crate::proto::time::Instant;
 
+pub mod crowd;
 mod key_watch;
 mod memory;
 #[cfg(feature = "redis")]
@@ -85,6 +86,11 @@ pub trait Node: fmt::Debug + Send + Sync {
     /// Returns the queues that order waiting processes, if the node keeps any.
     fn wait_queues(&self) -> Option<Arc<dyn wait_queue::WaitQueues>> {
         None
+    }
+
+    /// Returns the readers and the wait queue of `key`, if the node can tell.
+    fn crowd(&self, _key: &Key) -> BoxFuture<'_, Option<crowd::Crowd>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Asks the router `owner` to release its retained lease on `key`. Like [`want`](Self::want),

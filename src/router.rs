@@ -450,8 +450,9 @@ impl Router {
         Acquire::adopt(Arc::clone(&self.leases), text)
     }
 
-    /// Returns the holder of `key`, its note and the remaining TTL, or `None` if the key is free.
-    /// Does not acquire the lock.
+    /// Describes a lock, a semaphore or an election: who holds `key`, since when, and who waits for it.
+    /// Returns `None` if the key is free. Does not acquire the lock, and sends one more request for each
+    /// permit of a semaphore.
     ///
     /// In quorum mode, the result reports what most nodes store and lists the nodes that disagree.
     /// Use it for display only, because it may already be stale when it arrives. The only reliable
@@ -461,7 +462,10 @@ impl Router {
     /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
     /// # let router = ringlock::Router::in_memory(5).await?;
     /// if let Some(held) = router.inspect("reports/daily").await? {
-    ///     println!("held by {} for {:?}", held.holder, held.remaining);
+    ///     for it in &held.holders {
+    ///         println!("held by {} for {:?}", it.holder, it.held_for);
+    ///     }
+    ///     println!("{} processes wait", held.queue.len());
     /// }
     /// # Ok(()) }
     /// ```

@@ -109,3 +109,20 @@ tests:
           - exp_labels: { job: shop, node: a, severity: warning }
             exp_annotations:
               summary: "shop: node a cannot keep up with its callers"
+
+  - name: a hung holder beside a leader
+    interval: 30s
+    input_series:
+      - series: 'ringlock_oldest_lease_seconds{job="shop",instance="1",kind="reader"}'
+        values: 0+30x200
+      - series: 'ringlock_oldest_lease_seconds{job="shop",instance="2",kind="election"}'
+        values: 0+30x200
+    alert_rule_test:
+      - eval_time: 59m
+        alertname: RinglockLeaseHeldLong
+      - eval_time: 62m
+        alertname: RinglockLeaseHeldLong
+        exp_alerts:
+          - exp_labels: { job: shop, instance: "1", kind: reader, severity: warning }
+            exp_annotations:
+              summary: "shop: 1 has held a reader lease for over an hour"

@@ -259,7 +259,7 @@ fn prometheus_reads_what_the_callers_do() {
     let (address, _) = url.split_once('/').unwrap();
     wait_until(TEST_TIMEOUT, "the metrics show the calls", || {
         let (_, page) = ask(address, "GET", "/metrics");
-        let granted = "ringlock_acquires_total{outcome=\"granted\"} ";
+        let granted = "ringlock_acquires_total{kind=\"lock\",outcome=\"granted\"} ";
         let count = page.lines().find_map(|line| line.strip_prefix(granted));
         count.is_some_and(|count| count != "0")
     });

@@ -12,6 +12,7 @@ mod mode;
 mod permit;
 #[cfg(feature = "redis-1")]
 mod redis;
+mod stamp;
 mod ttl;
 mod uncompared;
 
@@ -26,7 +27,7 @@ use serde::{Serialize, Serializer};
 pub use self::fence::{Fence, FenceBlock, FenceError, MAX_BLOCK};
 pub use self::fence_range::{Counting, FenceRange, MAX_RANGE_SIZE};
 pub use self::handed_over::{HandedOver, HandedOverError};
-pub use self::holder::Holder;
+pub use self::holder::{Holder, QueuePlace};
 use self::holder_text::HolderText;
 pub use self::holder_text::{MAX_LABEL_BYTES, MAX_NOTE_BYTES, with_note};
 use self::inline_key::InlineKey;
@@ -35,6 +36,7 @@ pub use self::loss::Loss;
 pub use self::mode::Mode;
 use self::permit::PermitKey;
 pub use self::permit::{MAX_PERMITS, Permit};
+pub use self::stamp::stamped;
 pub use self::ttl::{Ttl, TtlError};
 use crate::hex;
 

@@ -351,7 +351,9 @@ impl AcquireCall<'_> {
                 if let Some(ticket) = turn
                     && !self.is_adoption()
                 {
-                    ticket.failed(&error);
+                    // Readers behind this one must learn of a writer too.
+                    let explained = call.is_shared().then(|| waiter.explain(error.clone()));
+                    ticket.failed(explained.as_ref().unwrap_or(&error));
                 }
                 let (view_nodes, conflict) = (&failed.view_nodes, &failed.conflict);
                 // W2: a writer that first meets readers retries at once, to set its intent. Until

@@ -12,11 +12,28 @@ use crate::lease::state::Lease;
 use crate::proto::lease::{Mode, RecallId, Token, Ttl, with_note};
 use crate::proto::lease_record::state::{KeepAlive, Terms};
 use crate::proto::time::Instant;
+use crate::telemetry::metrics::LockKind;
 
 /// The maximum lifetime of a waiting writer's intent, which keeps new readers out (W2).
 const MAX_INTENT_TTL: Duration = Duration::from_secs(1);
 
 impl Acquire {
+    pub(super) fn holder_label(&self) -> Option<&str> {
+        let own = self.rare().label.as_ref();
+        own.unwrap_or(&self.leases.defaults.label).as_deref()
+    }
+
+    /// Returns the kind of a call for a lock.
+    pub(super) fn kind(&self) -> LockKind {
+        if self.rare().is_election {
+            LockKind::Election
+        } else if self.is_shared() {
+            LockKind::Reader
+        } else {
+            LockKind::Lock
+        }
+    }
+
     /// Returns the holder's label, followed by its note if it has one.
     pub(super) fn holder_text(&self) -> Cow<'_, Option<Arc<str>>> {
         let rare = self.rare();
@@ -81,7 +98,11 @@ impl AcquireCall<'_> {
         Lease::new(
             Arc::clone(context),
             view_nodes,
-            key,
+            (
+                key,
+                key.as_permit()
+                    .map_or_else(|| call.kind(), |_| LockKind::Permit),
+            ),
             token,
             terms,
             retained,

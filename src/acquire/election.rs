@@ -23,7 +23,8 @@ pub struct Election(Acquire);
 
 impl Election {
     pub(crate) fn new(leases: Arc<Leases>, name: impl IntoKey) -> Self {
-        let candidacy = Acquire::new(leases, name, false);
+        let mut candidacy = Acquire::new(leases, name, false);
+        candidacy.rare_mut().is_election = true;
         let candidacy = candidacy.wait(Duration::MAX).max_hold(Duration::MAX);
         // Disable retention, so that this process has no advantage in the next election.
         Self(candidacy.retain(Duration::ZERO).keep_alive())

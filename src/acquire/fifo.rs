@@ -18,13 +18,14 @@ use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use tokio::sync::{Notify, watch};
 
+use crate::acquire::Acquire;
 use crate::acquire::wait::{Conflict, RetryPacer, unprompted_retry_delay};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::Error;
 use crate::node::WatchEvent;
 use crate::node::wait_queue::{Join, QueueEntry, QueueStatus, SavedEntry, WaitQueues};
-use crate::proto::lease::Key;
+use crate::proto::lease::{Key, QueuePlace};
 use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile, head_timeout};
 use crate::proto::operation::passing::Drain;
 use crate::proto::operation::waiting::{CallTimes, WaitPolicy, WaitStep};
@@ -83,6 +84,8 @@ pub(super) struct Waiter<'a> {
     life: &'a Lifecycle,
     /// `None` for a call that follows its own retry schedule, and does not queue.
     profile: Option<WaiterProfile>,
+    /// How operators and other waiters see it.
+    label: Option<&'a str>,
     policy: WaitPolicy,
     permits: Option<Box<PermitCallers<'a>>>,
     entry: Option<QueueEntry>,
@@ -109,7 +112,7 @@ impl<'a> Waiter<'a> {
     pub(super) fn new(
         key: &'a Key,
         call: CallTimes,
-        life: &'a Lifecycle,
+        settings: &'a Acquire,
         profile: Option<WaiterProfile>,
         saved: Weak<SavedEntry>,
     ) -> Self {
@@ -119,7 +122,8 @@ impl<'a> Waiter<'a> {
             policy: WaitPolicy::new(profile.unwrap_or_default(), call),
             permits: None,
             is_racing: false,
-            life,
+            life: settings.leases.lifecycle(),
+            label: settings.holder_label(),
             profile,
             entry: inherited.filter(|_| profile.is_some()),
             rejoin: None,
@@ -208,9 +212,10 @@ impl<'a> Waiter<'a> {
         if let Error::Contended { holder, .. } | Error::Exhausted { holder, .. } = &mut error
             && let Some(position) = self.policy.position()
         {
-            holder
-                .get_or_insert_default()
-                .set_waiters_ahead(position.ahead);
+            holder.get_or_insert_default().set_queue_place(QueuePlace {
+                ahead: position.ahead,
+                writer: self.entry.as_ref().and_then(QueueEntry::writer_ahead),
+            });
         }
         error
     }
@@ -409,12 +414,18 @@ impl<'a> Waiter<'a> {
                 view_nodes.handle(node).node.wait_queues()?,
                 self.key,
                 self.profile?,
+                self.label,
                 join,
             )
         });
         if let (None, Some(callers), Some(profile)) = (&self.entry, &self.permits, self.profile) {
-            self.entry =
-                QueueEntry::new(Arc::clone(&callers.local_queues), self.key, profile, join);
+            self.entry = QueueEntry::new(
+                Arc::clone(&callers.local_queues),
+                self.key,
+                profile,
+                self.label,
+                join,
+            );
         }
         if let Some(entry) = &mut self.entry {
             entry.first_choice = first_choice;

@@ -1,9 +1,9 @@
-//! Finds a key's holder from a majority of its nodes, without acquiring the lock.
+//! Describes a key from a majority of its nodes, without acquiring it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
@@ -11,7 +11,8 @@ use crate::cluster::nodes::ViewNodes;
 use crate::error::Error;
 use crate::lease::leases::Leases;
 use crate::node;
-use crate::proto::lease::{Holder, Key};
+use crate::node::crowd::{Crowd, KeyWaiter};
+use crate::proto::lease::{Holder, Key, Permit};
 use crate::proto::node::message::{Answer, CurrentHolder, Reply, Request};
 use crate::proto::operation::machine::Refusal;
 use crate::proto::quorum::{Placement, VoterSet};
@@ -24,8 +25,17 @@ const MAX_RESTARTS: u32 = 4;
 #[non_exhaustive]
 pub struct HeldKey {
     /// The holder, with its label and note. Readers have no common label or note; see
-    /// [`Holder::is_shared`].
+    /// [`Holder::is_shared`]. For a semaphore, this field and those about the nodes describe its first
+    /// permit that is in use.
     pub holder: Holder,
+    /// The holder of the lock, or each of up to 1,000 readers; then the holder of each permit that is in use.
+    pub holders: Vec<KeyHolder>,
+    /// How many permits the key has as a semaphore, if it is one.
+    pub permits: Option<u16>,
+    /// The first 1,000 processes in the wait queue, in their order. Readers wait while a writer is among them.
+    /// A call with `attempts` or `retry_delay` does not queue. Without the ACL's `wait` permissions, the
+    /// queue is empty, and all readers are one holder.
+    pub queue: Vec<KeyWaiter>,
     /// The time left unless the lock is extended, or `None` if it never expires; see also
     /// [`Holder::never_expires`].
     pub remaining: Option<Duration>,
@@ -44,6 +54,31 @@ pub struct HeldKey {
     pub is_quorum: bool,
 }
 
+/// One lease of a [`HeldKey`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyHolder {
+    /// The holder, with its label and note.
+    pub holder: Holder,
+    /// How long it has held the key, in whole seconds: the time from [`Holder::since`] to this machine's clock.
+    pub held_for: Option<Duration>,
+    /// The time left unless the lease is extended, or `None` if it never expires.
+    pub remaining: Option<Duration>,
+    /// The number of the permit, if the lease is one.
+    pub permit: Option<u16>,
+}
+
+impl KeyHolder {
+    fn new(holder: Holder, remaining: Option<Duration>, permit: Option<u16>) -> Self {
+        Self {
+            held_for: holder.since().map(clock::age),
+            holder,
+            remaining,
+            permit,
+        }
+    }
+}
+
 /// The replies of a key's nodes.
 struct Answers {
     placement: Placement,
@@ -55,6 +90,58 @@ struct Answers {
 impl Leases {
     /// See [`Router::inspect`](crate::Router::inspect).
     pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<HeldKey>, Error> {
+        let mut lock = self.find_holder(key).await?;
+        if let Some(lock) = &mut lock {
+            self.add_crowd(key, lock).await;
+        }
+        let Some(limit) = self.nodes().view.permits(key) else {
+            return Ok(lock);
+        };
+        let find = async |number| self.find_holder(&key.permit(Permit::Number(number))).await;
+        let mut permits = try_join_all((0..limit).map(find))
+            .await?
+            .into_iter()
+            .flatten();
+        let mut first = permits.next();
+        if let Some(first) = &mut first {
+            self.add_crowd(&key.permit(Permit::Any), first).await;
+        }
+        let all = lock.into_iter().chain(first).chain(permits);
+        let held = all.reduce(|mut held, more| {
+            held.holders.extend(more.holders);
+            held.queue.extend(more.queue);
+            held
+        });
+        let permits = Some(limit);
+        Ok(held.map(|held| HeldKey { permits, ..held }))
+    }
+
+    /// Adds the readers and the wait queue of `key`, as far as the nodes that have answered know them.
+    pub(super) async fn add_crowd(&self, key: &Key, held: &mut HeldKey) {
+        let view_nodes = self.nodes();
+        let deadline = view_nodes.deadline(self.defaults.ttl, clock::now(), None);
+        let nodes = view_nodes.handles().iter();
+        let nodes =
+            nodes.filter(|it| held.on.contains(&it.name) || held.disagreeing.contains(&it.name));
+        let crowds =
+            join_all(nodes.map(|it| clock::within(Some(deadline), it.node.crowd(key)))).await;
+        let mut readers = Vec::new();
+        for Crowd {
+            readers: own,
+            waiters,
+        } in crowds.into_iter().flatten().flatten()
+        {
+            readers = std::cmp::max_by_key(readers, own, Vec::len);
+            held.queue.extend(waiters);
+        }
+        if held.holder.is_shared() && !readers.is_empty() {
+            let reader = |(holder, remaining)| KeyHolder::new(holder, Some(remaining), None);
+            held.holders = readers.into_iter().map(reader).collect();
+        }
+    }
+
+    /// Describes the lock or the permit `key`, without its readers and its wait queue.
+    pub(super) async fn find_holder(&self, key: &Key) -> Result<Option<HeldKey>, Error> {
         let mut restarts = 0;
         loop {
             self.connected(None).await?;
@@ -156,8 +243,16 @@ impl Answers {
                 .map(|node| Arc::clone(&view_nodes.handle(node).name))
                 .collect()
         };
+        let holder = strongest.holder.clone().unwrap_or_default();
+        let permit = match key.as_permit() {
+            Some(Permit::Number(number)) => Some(number),
+            _ => None,
+        };
         Ok(Some(HeldKey {
-            holder: strongest.holder.clone().unwrap_or_default(),
+            holders: vec![KeyHolder::new(holder.clone(), strongest.remaining, permit)],
+            holder,
+            permits: None,
+            queue: Vec::new(),
             remaining: strongest.remaining,
             is_idle: None,
             waiters: 0,

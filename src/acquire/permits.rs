@@ -27,6 +27,7 @@ use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{IntoKey, Key};
 use crate::telemetry::events;
+use crate::telemetry::metrics::LockKind;
 use crate::telemetry::stats::CallMetrics;
 
 /// A distributed semaphore, which limits the number of concurrent holders across all processes. The
@@ -265,6 +266,10 @@ impl AcquirePermit {
 
 impl Call for AcquirePermit {
     type Held = PermitGuard;
+
+    fn kind(&self) -> LockKind {
+        LockKind::Permit
+    }
 
     fn settings(&self) -> &Acquire {
         &self.each

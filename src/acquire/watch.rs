@@ -92,7 +92,7 @@ impl KeyWatch {
             Err(error) => return (Err(error.clone()), None),
         };
         loop {
-            let found = self.leases.inspect(&key).await;
+            let mut found = self.leases.find_holder(&key).await;
             let now = match &found {
                 Err(error) if !error.is_transient() => return (found, None),
                 Err(_) => Reported::Error,
@@ -100,6 +100,9 @@ impl KeyWatch {
             };
             if self.last != now {
                 self.last = now;
+                if let Ok(Some(held)) = &mut found {
+                    self.leases.add_crowd(&key, held).await;
+                }
                 return (found, Some(self));
             }
             self.wait_for_change(&key, found.ok().flatten()).await;

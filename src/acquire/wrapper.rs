@@ -8,6 +8,7 @@ use tokio::task::coop;
 use crate::acquire::{Acquire, Acquiring};
 use crate::error::Error;
 use crate::proto::lease::Key;
+use crate::telemetry::metrics::LockKind;
 use crate::telemetry::stats::CallMetrics;
 
 /// The builder of one kind of lock.
@@ -15,6 +16,10 @@ pub(super) trait Call: IntoFuture<IntoFuture = Acquiring<Self::Held>> {
     type Held: Send + 'static;
 
     fn settings(&self) -> &Acquire;
+
+    fn kind(&self) -> LockKind {
+        self.settings().kind()
+    }
 
     fn settings_mut(&mut self) -> &mut Acquire;
 
@@ -48,7 +53,7 @@ pub(super) fn run<C: Call>(mut call: C) -> impl Future<Output = Result<C::Held, 
         // a task that acquires in a loop would starve other tasks.
         coop::consume_budget().await;
         call.settings().leases.flush_at_exit();
-        let mut metrics = CallMetrics::begin(call.settings().leases.counters());
+        let mut metrics = CallMetrics::begin(call.settings().leases.counters(), call.kind());
         if !call.settings().leases.readiness.is_connected() && call.first_key().is_some() {
             let connected = Box::pin(async {
                 let key = call.first_key().cloned();

@@ -28,7 +28,6 @@ impl<'a> AcquireCall<'a> {
     }
 
     pub(super) fn waiter(&self, turn: &Turn, rtt: Duration) -> Box<Waiter<'a>> {
-        let life = self.call.leases.lifecycle();
         let is_reader = self.call.is_shared();
         let profile = self.may_queue().then_some(WaiterProfile {
             is_reader,
@@ -36,7 +35,13 @@ impl<'a> AcquireCall<'a> {
             permits: None,
         });
         let saved = turn.as_ref().map(Ticket::saved_entry).unwrap_or_default();
-        Box::new(Waiter::new(self.key, self.times(), life, profile, saved))
+        Box::new(Waiter::new(
+            self.key,
+            self.times(),
+            self.call,
+            profile,
+            saved,
+        ))
     }
 
     /// Returns true if this process has just held the key and others may be queued for it (U3).

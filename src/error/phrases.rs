@@ -3,7 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::proto::lease::Holder;
+use crate::clock;
+use crate::proto::lease::{Holder, QueuePlace};
+
+/// A token has whole seconds, so a shorter age says nothing.
+const MIN_SHOWN_AGE: Duration = Duration::from_secs(2);
 
 pub(super) struct HolderName<'a>(pub(super) Option<&'a Holder>);
 
@@ -11,7 +15,7 @@ impl fmt::Display for HolderName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             // A call that never left the wait queue knows its position, but no holder.
-            Some(holder) if holder.waiters_ahead() == 0 || *holder != Holder::default() => {
+            Some(holder) if holder.queue_place().is_none() || *holder != Holder::default() => {
                 holder.fmt(f)
             }
             _ => f.write_str("another holder"),
@@ -36,8 +40,14 @@ impl fmt::Display for RemainingTime<'_> {
                 " forever: the entry has no expiry; delete it manually with `ringlock release KEY --force`",
             );
         }
-        self.0.map_or(Ok(()), |span| {
-            write!(f, " for up to {:?}", whole_millis(span))
+        let age = self.1.and_then(Holder::since).map(clock::age);
+        let remaining = self.0.map(whole_millis);
+        let Some(age) = age.filter(|age| *age >= MIN_SHOWN_AGE) else {
+            return remaining.map_or(Ok(()), |span| write!(f, " for up to {span:?}"));
+        };
+        write!(f, ", which took it {} ago", humantime::format_duration(age))?;
+        remaining.map_or(Ok(()), |span| {
+            write!(f, "; it expires within {span:?} unless it is renewed")
         })
     }
 }
@@ -95,16 +105,17 @@ impl fmt::Display for AttemptSummary {
     }
 }
 
-/// The number of processes that were ahead of a call in the wait queue when it gave up.
-pub(super) struct QueuePlace(pub(super) u8);
+/// Who was ahead of a call in the wait queue when it gave up.
+pub(super) struct WaitersAhead<'a>(pub(super) &'a QueuePlace);
 
-impl fmt::Display for QueuePlace {
+impl fmt::Display for WaitersAhead<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            0 => Ok(()),
-            1 => f.write_str(", in the wait queue behind 1 other process"),
-            u8::MAX => f.write_str(", in the wait queue behind hundreds of other processes"),
-            ahead => write!(f, ", in the wait queue behind {ahead} other processes"),
+        f.write_str(", in the wait queue behind ")?;
+        match (self.0.ahead, &self.0.writer) {
+            (1, None) => f.write_str("1 other process"),
+            (1, Some(writer)) => write!(f, "the writer {writer}"),
+            (ahead, None) => write!(f, "{ahead} other processes"),
+            (ahead, Some(writer)) => write!(f, "the writer {writer} and {} more", ahead - 1),
         }
     }
 }

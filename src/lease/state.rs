@@ -24,6 +24,7 @@ use crate::proto::operation::release::ReleaseVotes;
 use crate::proto::time::Instant;
 use crate::runtime::helper::without_blocking;
 use crate::runtime::wake::Caller;
+use crate::telemetry::metrics::LockKind;
 use crate::telemetry::stats::Counters;
 
 /// One lease, from before its attempt until after its release.
@@ -32,6 +33,7 @@ pub(crate) struct Lease {
     pub(crate) context: Arc<LeaseContext>,
     pub(crate) view_nodes: Arc<ViewNodes>,
     pub(crate) key: Key,
+    pub(crate) kind: LockKind,
     pub(crate) token: Token,
     /// A copy of the TTL in the lease's terms, so that requests can read it without the lock.
     pub(crate) ttl: Ttl,
@@ -108,6 +110,7 @@ impl State {
     pub(super) fn update<T>(
         &mut self,
         counters: &Counters,
+        kind: LockKind,
         change: impl FnOnce(&mut LeaseState<Arc<ViewNodes>>) -> T,
     ) -> T {
         let standing = |lease_state: &LeaseState<_>| {
@@ -126,9 +129,9 @@ impl State {
             _ => {}
         }
         match (before.0, after.0) {
-            (false, true) => without_blocking(|| counters.held.increment()),
+            (false, true) => without_blocking(|| counters.begin_hold(kind)),
             (true, false) => {
-                without_blocking(|| counters.held.decrement());
+                without_blocking(|| counters.end_hold(kind));
                 self.wake_scope();
             }
             _ => {}
@@ -175,7 +178,7 @@ impl Lease {
     pub(crate) fn new(
         context: Arc<LeaseContext>,
         view_nodes: Arc<ViewNodes>,
-        key: &Key,
+        (key, kind): (&Key, LockKind),
         token: Token,
         terms: Terms,
         retained: Option<Arc<Retained>>,
@@ -193,6 +196,7 @@ impl Lease {
             )),
             view_nodes,
             key: key.clone(),
+            kind,
             sharing: Sharing::from_mode(token.mode()),
             token,
             retained,
@@ -207,7 +211,9 @@ impl Lease {
     /// Changes the lease's protocol state, under the lock; see [`State::update`].
     #[inline]
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut LeaseState<Arc<ViewNodes>>) -> T) -> T {
-        self.state.lock().update(&self.context.counters, change)
+        self.state
+            .lock()
+            .update(&self.context.counters, self.kind, change)
     }
 
     /// Returns the parameters of the lease's attempt.

@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 pub(crate) use self::queues::MemoryQueues;
 use super::{Interest, Node, RecallSink, ReplyTo, Watch, WatchEvent, Watchers};
 use crate::clock;
+use crate::node::crowd::{Crowd, MAX_LISTED};
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, Permit, RecallId};
 use crate::proto::node::lock_table::LockTable;
@@ -320,6 +321,20 @@ impl Node for MemoryNode {
             Condition::Up => Interest::Nobody,
             Condition::Down | Condition::Hung => Interest::Unknown,
         }
+    }
+
+    fn crowd(&self, key: &Key) -> BoxFuture<'_, Option<Crowd>> {
+        let (state, now) = (self.state.lock(), entry_clock(clock::now()));
+        let readers = state.table.holders(key, now);
+        let readers = readers
+            .filter(|it| it.0.mode().is_shared())
+            .take(MAX_LISTED);
+        let readers =
+            readers.filter_map(|(token, end)| Some((token.holder(), end?.saturating_since(now))));
+        let readers = readers.collect();
+        drop(state);
+        let waiters = self.queues.waiters(key);
+        Box::pin(std::future::ready(Some(Crowd { readers, waiters })))
     }
 
     fn wait_queues(&self) -> Option<Arc<dyn WaitQueues>> {

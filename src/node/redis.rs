@@ -32,6 +32,7 @@ use crate::config::node_url::ignored_fields;
 use crate::config::timeouts::{HANDSHAKE_STEPS, step_timeout};
 use crate::config::{Config, NodeConfig, OnDataLoss};
 use crate::error::Error;
+use crate::node::crowd::Crowd;
 use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::{MIN_CHECK_INTERVAL, Reached};
@@ -223,6 +224,11 @@ impl Node for RedisNode {
 
     fn intent(&self, key: &Key) -> Interest {
         self.tracker.intent(key)
+    }
+
+    fn crowd(&self, key: &Key) -> BoxFuture<'_, Option<Crowd>> {
+        let answer = self.tracker.crowd(key);
+        Box::pin(async { answer?.recv().await })
     }
 
     fn wait_queues(&self) -> Option<Arc<dyn WaitQueues>> {

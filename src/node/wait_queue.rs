@@ -7,7 +7,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::proto::lease::Key;
+use crate::clock;
+use crate::proto::lease::{Holder, Key, Token, stamped};
 use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile};
 use crate::runtime::shrink::shrink_if_sparse;
 
@@ -46,10 +47,17 @@ impl Join {
     pub(crate) const AT_FRONT: Self = Self::At(0);
 }
 
+/// A new waiter, and the updates of its status.
+pub type Registered = (WaiterId, watch::Receiver<QueueStatus>);
+
 /// The wait queues of one node. No method blocks.
 pub trait WaitQueues: Send + Sync {
-    /// Registers a waiter. Returns `None` if the node cannot keep queues at the moment.
-    fn register(&self, profile: WaiterProfile) -> Option<(WaiterId, watch::Receiver<QueueStatus>)>;
+    /// Registers a waiter, which others see by its `label`. Returns `None` if the node cannot keep queues at
+    /// the moment.
+    fn register(&self, profile: WaiterProfile, label: Option<&str>) -> Option<Registered>;
+
+    /// Returns the writer that was the head of the queue when the reader `waiter` last joined.
+    fn writer_ahead(&self, waiter: WaiterId) -> Option<Holder>;
 
     /// Adds a registered waiter to the queue of `key` unless it is there, and updates its status.
     fn join(&self, key: &Key, waiter: WaiterId, join: Join);
@@ -95,9 +103,10 @@ impl QueueEntry {
         queues: Arc<dyn WaitQueues>,
         key: &Key,
         profile: WaiterProfile,
+        label: Option<&str>,
         join: Join,
     ) -> Option<Self> {
-        let (waiter, status) = queues.register(profile)?;
+        let (waiter, status) = queues.register(profile, label)?;
         queues.join(key, waiter, join);
         Some(Self {
             queues,
@@ -121,6 +130,11 @@ impl QueueEntry {
     /// Removes a stalled head from the queue.
     pub(crate) fn evict(&self, head: WaiterId) {
         self.queues.evict(&self.key, head);
+    }
+
+    /// See [`WaitQueues::writer_ahead`].
+    pub(crate) fn writer_ahead(&self) -> Option<Holder> {
+        self.queues.writer_ahead(self.waiter)
     }
 
     pub(crate) fn status(&self) -> QueueStatus {
@@ -157,6 +171,9 @@ pub(crate) struct Waiters {
 struct Waiter {
     status: watch::Sender<QueueStatus>,
     ticket: Option<u64>,
+    /// Its label and the time when it began to wait, in the format of a token.
+    name: Box<[u8]>,
+    writer_ahead: Option<Box<Holder>>,
 }
 
 impl Waiters {
@@ -165,16 +182,31 @@ impl Waiters {
         &mut self,
         process: u64,
         profile: WaiterProfile,
-    ) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
+        label: Option<&str>,
+    ) -> Option<Registered> {
         if self.waiters.len() >= MAX_QUEUED {
             return None;
         }
         self.last_number += 1;
         let id = profile.id(process, self.last_number);
         let (status, receiver) = watch::channel(QueueStatus::Pending);
-        let ticket = None;
-        self.waiters.insert(id, Waiter { status, ticket });
+        let name = Token::new(stamped(0, clock::unix_seconds()), label.map(Into::into));
+        let waiter = Waiter {
+            status,
+            ticket: None,
+            name: name.stored().into(),
+            writer_ahead: None,
+        };
+        self.waiters.insert(id, waiter);
         Some((id, receiver))
+    }
+
+    pub(crate) fn name(&self, id: WaiterId) -> Option<&[u8]> {
+        Some(&self.waiters.get(&id)?.name)
+    }
+
+    pub(crate) fn writer_ahead(&self, id: WaiterId) -> Option<Holder> {
+        self.waiters.get(&id)?.writer_ahead.as_deref().cloned()
     }
 
     /// Unregisters a waiter. Returns false if it was not registered.
@@ -225,9 +257,12 @@ impl Waiters {
         true
     }
 
-    /// Records the answer to a join.
-    pub(crate) fn set_position(&mut self, id: WaiterId, position: Position) {
+    /// Records the answer to a join, which may name the `head`.
+    pub(crate) fn set_position(&mut self, id: WaiterId, position: Position, head: Option<Holder>) {
         if let Some(waiter) = self.waiters.get_mut(&id) {
+            let is_reader = |id| WaiterProfile::from_id(id).is_reader;
+            let writer = head.filter(|_| is_reader(id) && !is_reader(position.head));
+            waiter.writer_ahead = writer.map(Box::new);
             waiter.ticket = Some(position.ticket);
             waiter.status.send_replace(match position.ahead {
                 0 => QueueStatus::Head,

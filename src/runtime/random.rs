@@ -19,6 +19,7 @@ use rand::rngs::SysRng;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::clock;
+use crate::proto::lease::stamped;
 use crate::proto::node::message::Nonce;
 use crate::proto::time::Instant;
 use crate::runtime::stripes::Striped;
@@ -65,9 +66,12 @@ struct TokenBuffer {
 }
 
 impl TokenBits {
-    /// Returns 128 unused random bits for a token that is created at `now`.
+    /// Returns unused bits for a token that is created at `now`.
     pub(crate) fn next(&self, now: Instant) -> u128 {
-        self.0.local().lock().next(now, draw)
+        self.0.local().lock().next(now, || {
+            let seconds = clock::unix_seconds();
+            draw().map(|random| stamped(random, seconds))
+        })
     }
 }
 

@@ -29,6 +29,9 @@ pub(crate) struct Metric {
 /// One value per node of the cluster.
 pub(crate) const NODE: Label = ("node", &[]);
 
+/// The kinds of [`LockKind`](super::metrics::LockKind), in its order.
+const KIND: Label = ("kind", &["lock", "reader", "permit", "election"]);
+
 macro_rules! metrics {
     ($($constant:ident = $kind:ident $name:literal [$($label:expr),*] $text:literal;)*) => {
         $(
@@ -52,9 +55,9 @@ macro_rules! metrics {
 
 metrics! {
     ACQUIRES = Counter "ringlock_acquires_total"
-        [("outcome", &["granted", "contended", "timed_out", "no_quorum", "refused", "abandoned"])]
+        [KIND, ("outcome", &["granted", "contended", "timed_out", "no_quorum", "refused", "abandoned"])]
         "completed calls: `acquire`, `try_acquire`, `acquire_all`, and each key of `acquire_many`";
-    ACQUIRE_WAIT = Histogram "ringlock_acquire_wait_seconds" []
+    ACQUIRE_WAIT = Histogram "ringlock_acquire_wait_seconds" [KIND]
         "time from an acquire call to its grant, for successful calls";
     ATTEMPTS = Counter "ringlock_attempts_total" [("outcome", &["granted", "contended", "failed"])]
         "acquire attempts sent to the nodes, by outcome";
@@ -62,9 +65,11 @@ metrics! {
         "grants that needed a second round trip for the fencing token";
     WAITING = Gauge "ringlock_waiting" []
         "calls waiting in the process's local queue or for another holder";
-    HELD = Gauge "ringlock_held" []
+    HELD = Gauge "ringlock_held" [KIND]
         "leases currently held";
-    HOLD = Histogram "ringlock_hold_seconds" []
+    OLDEST = Gauge "ringlock_oldest_lease_seconds" [KIND]
+        "age of the process's oldest lease at its last renewal; 0 from its end until another is renewed";
+    HOLD = Histogram "ringlock_hold_seconds" [KIND]
         "time from a grant to the end of its lease, for any reason";
     RETAINED = Counter "ringlock_retained_total" [("end", &["reused", "recalled", "released"])]
         "leases retained by the process after release, by outcome: reused by the next caller, recalled by another process, or released after a timeout";

@@ -2,25 +2,45 @@
 //! installed at that time, and kept.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::error::Error;
 use crate::proto::node::message::{Answer, NodeState, NodeStatus, Request, ViewId};
+use crate::proto::time::Instant;
+use crate::runtime::fork::PerProcess;
 use crate::telemetry::handles::{
     CounterHandle, GaugeHandle, HistogramHandle, METRICS_ENABLED, describe,
 };
 use crate::telemetry::metric_names::{self, Metric};
 
+/// For each kind, the [`rank`] of the oldest lease that any router of this process has renewed, or 0.
+static OLDEST: PerProcess<[AtomicU64; 4]> = PerProcess::new();
+
+/// Returns a number that is higher for an older lease.
+fn rank(granted_at: Instant) -> u64 {
+    !granted_at.as_nanos()
+}
+
+/// What a call or a lease is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockKind {
+    Lock,
+    Reader,
+    Permit,
+    Election,
+}
+
 /// Registers one handle for each value of the last label of `metric`. `node` is the value of the
 /// `node` label, if the metric has one.
 fn each<T, const N: usize>(
     metric: &Metric,
-    node: Option<&str>,
+    first: Option<(&'static str, &str)>,
     new: impl Fn(&Metric, &[(&'static str, &str)]) -> T,
 ) -> [T; N] {
     let (name, values) = metric.labels.last().copied().unwrap_or_default();
     std::array::from_fn(|at| {
-        let mut labels: Vec<(&str, &str)> = node.map(|node| ("node", node)).into_iter().collect();
+        let mut labels = Vec::from_iter(first);
         labels.extend(values.get(at).map(|value| (name, *value)));
         new(metric, &labels)
     })
@@ -30,9 +50,12 @@ fn each<T, const N: usize>(
 #[derive(Debug)]
 pub(crate) struct RouterMeter {
     /// One for each [`Outcome`].
-    pub(super) acquires: [CounterHandle; 6],
-    pub(super) wait: HistogramHandle,
-    pub(crate) hold: HistogramHandle,
+    pub(super) acquires: [[CounterHandle; 6]; 4],
+    pub(super) wait: [HistogramHandle; 4],
+    hold: [HistogramHandle; 4],
+    pub(crate) held: [GaugeHandle; 4],
+    oldest: [GaugeHandle; 4],
+    oldest_ranks: Arc<[AtomicU64; 4]>,
     epoch: GaugeHandle,
     joint: GaugeHandle,
 }
@@ -41,9 +64,19 @@ impl Default for RouterMeter {
     fn default() -> Self {
         describe();
         Self {
-            acquires: each(&metric_names::ACQUIRES, None, CounterHandle::new),
-            wait: HistogramHandle::new(&metric_names::ACQUIRE_WAIT, &[]),
-            hold: HistogramHandle::new(&metric_names::HOLD, &[]),
+            acquires: std::array::from_fn(|kind| {
+                let (name, kinds) = metric_names::ACQUIRES.labels[0];
+                each(
+                    &metric_names::ACQUIRES,
+                    Some((name, kinds[kind])),
+                    CounterHandle::new,
+                )
+            }),
+            wait: each(&metric_names::ACQUIRE_WAIT, None, HistogramHandle::new),
+            hold: each(&metric_names::HOLD, None, HistogramHandle::new),
+            held: each(&metric_names::HELD, None, GaugeHandle::new),
+            oldest: each(&metric_names::OLDEST, None, GaugeHandle::new),
+            oldest_ranks: OLDEST.get(),
             epoch: GaugeHandle::new(&metric_names::EPOCH, &[]),
             joint: GaugeHandle::new(&metric_names::VIEW_JOINT, &[]),
         }
@@ -51,6 +84,29 @@ impl Default for RouterMeter {
 }
 
 impl RouterMeter {
+    /// Records that a lease from `granted_at` is being renewed.
+    #[inline]
+    pub(crate) fn renewing(&self, kind: LockKind, granted_at: Instant, now: Instant) {
+        let (oldest, own) = (&self.oldest_ranks[kind as usize], rank(granted_at));
+        if METRICS_ENABLED && own >= oldest.load(Relaxed) && own >= oldest.fetch_max(own, Relaxed) {
+            let age = now.saturating_since(granted_at).as_secs();
+            self.oldest[kind as usize].set(u32::try_from(age).unwrap_or(u32::MAX));
+        }
+    }
+
+    /// Records the end of a lease from `granted_at`.
+    #[inline]
+    pub(crate) fn ended(&self, kind: LockKind, granted_at: Instant, held: Duration) {
+        self.hold[kind as usize].record_duration(held);
+        let (oldest, own) = (&self.oldest_ranks[kind as usize], rank(granted_at));
+        if METRICS_ENABLED
+            && own == oldest.load(Relaxed)
+            && oldest.compare_exchange(own, 0, Relaxed, Relaxed).is_ok()
+        {
+            self.oldest[kind as usize].set(0);
+        }
+    }
+
     /// Records a switch to `view`.
     pub(crate) fn moved(&self, view: ViewId, is_joint: bool) {
         self.epoch.set(view.epoch);
@@ -72,7 +128,7 @@ pub(crate) enum Outcome {
 impl Outcome {
     /// Returns the outcome's label value.
     pub(crate) fn label(self) -> &'static str {
-        let (_, words) = metric_names::ACQUIRES.labels[0];
+        let (_, words) = metric_names::ACQUIRES.labels[1];
         words[self as usize]
     }
 
@@ -107,10 +163,22 @@ impl NodeMeter {
     /// Registers the metrics of the named node.
     pub(crate) fn new(node: &str) -> Self {
         let parts = || NodeParts {
-            states: each(&metric_names::NODE_STATE, Some(node), GaugeHandle::new),
+            states: each(
+                &metric_names::NODE_STATE,
+                Some(("node", node)),
+                GaugeHandle::new,
+            ),
             failed_over: GaugeHandle::new(&metric_names::NODE_FAILED_OVER, &[("node", node)]),
-            requests: each(&metric_names::NODE_REQUESTS, Some(node), CounterHandle::new),
-            errors: each(&metric_names::NODE_ERRORS, Some(node), CounterHandle::new),
+            requests: each(
+                &metric_names::NODE_REQUESTS,
+                Some(("node", node)),
+                CounterHandle::new,
+            ),
+            errors: each(
+                &metric_names::NODE_ERRORS,
+                Some(("node", node)),
+                CounterHandle::new,
+            ),
             round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[("node", node)]),
         };
         Self {

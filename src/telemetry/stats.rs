@@ -13,7 +13,7 @@ use crate::runtime::stripes::Striped;
 use crate::telemetry::handles::{CounterHandle, GaugeHandle, METRICS_ENABLED};
 use crate::telemetry::hot_keys::HotKeys;
 use crate::telemetry::metric_names::{self, Metric};
-use crate::telemetry::metrics::{Outcome, RouterMeter};
+use crate::telemetry::metrics::{LockKind, Outcome, RouterMeter};
 
 /// A router's statistics since its creation; see [`Router::stats`](crate::Router::stats).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -108,7 +108,7 @@ impl Default for Counters {
             released_too_late: releases("too_late"),
             gone: Counter::new(&metric_names::GONE, &[]),
             release_failures: Counter::new(&metric_names::GIVEN_UP, &[]),
-            held: LiveCount::new(&metric_names::HELD),
+            held: LiveCount::default(),
             stopping: AtomicU64::new(0),
             waiting: LiveCount::new(&metric_names::WAITING),
             hot: HotKeys::default(),
@@ -118,6 +118,16 @@ impl Default for Counters {
 }
 
 impl Counters {
+    pub(crate) fn begin_hold(&self, kind: LockKind) {
+        self.held.increment();
+        self.meter.held[kind as usize].increment();
+    }
+
+    pub(crate) fn end_hold(&self, kind: LockKind) {
+        self.held.decrement();
+        self.meter.held[kind as usize].decrement();
+    }
+
     /// Counts a lease that was lost while held.
     pub(crate) fn lost(&self, loss: Loss) {
         let reasons = [Loss::Expired, Loss::TakenOver, Loss::Gone, Loss::MaxHold];
@@ -152,28 +162,28 @@ impl Counters {
 #[derive(Debug, Default)]
 pub(crate) struct CallMetrics {
     /// `None` if metrics are disabled.
-    call: Option<(Arc<Counters>, Outcome)>,
+    call: Option<(Arc<Counters>, LockKind, Outcome)>,
 }
 
 impl CallMetrics {
-    pub(crate) fn begin(counters: &Arc<Counters>) -> Self {
+    pub(crate) fn begin(counters: &Arc<Counters>, kind: LockKind) -> Self {
         Self {
-            call: METRICS_ENABLED.then(|| (Arc::clone(counters), Outcome::Abandoned)),
+            call: METRICS_ENABLED.then(|| (Arc::clone(counters), kind, Outcome::Abandoned)),
         }
     }
 
     /// Records that the call succeeded, and how long it waited.
     pub(crate) fn granted(&mut self, waited: impl FnOnce() -> Duration) {
-        if let Some((counters, outcome)) = &mut self.call {
+        if let Some((counters, kind, outcome)) = &mut self.call {
             *outcome = Outcome::Granted;
-            counters.meter.wait.record_duration(waited());
+            counters.meter.wait[*kind as usize].record_duration(waited());
         }
     }
 
     /// Records that the call failed, and returns `error`.
     #[cold]
     pub(crate) fn failed(&mut self, error: Error) -> Error {
-        if let Some((_, outcome)) = &mut self.call {
+        if let Some((.., outcome)) = &mut self.call {
             *outcome = Outcome::from_error(&error);
         }
         error
@@ -182,8 +192,8 @@ impl CallMetrics {
 
 impl Drop for CallMetrics {
     fn drop(&mut self) {
-        if let Some((counters, outcome)) = &self.call {
-            counters.meter.acquires[*outcome as usize].increment();
+        if let Some((counters, kind, outcome)) = &self.call {
+            counters.meter.acquires[*kind as usize][*outcome as usize].increment();
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Waiting for a busy key, and the order of waiters.
 
 mod calls;
+mod described;
 mod fifo;
 mod permit_order;
 mod permit_promise;

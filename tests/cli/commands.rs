@@ -11,3 +11,4 @@ mod permits;
 mod read_only;
 mod retained;
 mod serve_status;
+mod slow_keys;

@@ -34,7 +34,7 @@ struct Pair<'a> {
 impl Pair<'_> {
     fn command(&self, verb: &str, waiter: WaiterId) -> Cmd {
         let mut command = redis::cmd("EVAL");
-        command.arg((self.script, 2, "queue", "hint", verb, hex(waiter)));
+        command.arg((self.script, 3, "queue", "hint", "name:", verb, hex(waiter)));
         command
     }
 
@@ -49,11 +49,18 @@ impl Pair<'_> {
                 position.ahead.to_string(),
                 hex(position.head),
             ];
+            // A reader learns the head's name.
+            expected.extend(
+                WaiterProfile::from_id(waiter)
+                    .is_reader
+                    .then(|| name(position.head)),
+            );
         }
         let ticket = ticket.map_or_else(String::new, |ticket| ticket.to_string());
         let mut command = self.command(verb, waiter);
-        command.arg((ticket, TTL_MILLIS, TTL_MILLIS));
-        let position: Vec<String> = command.query(&mut self.client).unwrap();
+        command.arg((ticket, TTL_MILLIS, TTL_MILLIS, name(waiter)));
+        let position: Vec<Option<String>> = command.query(&mut self.client).unwrap();
+        let position = Vec::from_iter(position.into_iter().flatten());
         same(verb, &position, &expected)
     }
 
@@ -69,6 +76,15 @@ impl Pair<'_> {
         let mut command = self.command("remove", waiter);
         command.arg(("wake:", "key"));
         command.exec(&mut self.client).unwrap();
+        let mut names: Vec<String> = self.client.keys("name:*").unwrap();
+        let mut queued = Vec::from_iter(
+            self.reference
+                .waiters()
+                .map(|it| format!("name:{}", hex(it))),
+        );
+        names.sort();
+        queued.sort();
+        same("the names", &names, &queued)?;
         same("remove", &self.notifications(), &expected)
     }
 
@@ -86,6 +102,10 @@ impl Pair<'_> {
 
 fn hex(waiter: WaiterId) -> String {
     format!("{waiter:032x}")
+}
+
+fn name(waiter: WaiterId) -> String {
+    format!("name of {waiter}")
 }
 
 fn channel(process: u64) -> String {

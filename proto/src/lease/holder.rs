@@ -1,10 +1,12 @@
 //! What a stored lock says about its holder.
 
 use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
 
 use super::holder_text::HolderText;
 use super::uncompared::Uncompared;
-use super::{RANDOM_LEN, RecallId};
+use super::{RANDOM_LEN, RecallId, stamp};
 
 /// The holder of a key, as far as the stored value identifies it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,7 +16,18 @@ pub struct Holder {
     kind: EntryKind,
     /// Not compared, because two leases with the same label and note count as one holder.
     fingerprint: Uncompared<u16>,
-    waiters_ahead: Uncompared<u8>,
+    /// In seconds since the Unix epoch, or 0 if unknown.
+    since: Uncompared<u32>,
+    place: Uncompared<Option<Arc<QueuePlace>>>,
+}
+
+/// Where a call was in the key's wait queue when it gave up.
+#[derive(Debug)]
+pub struct QueuePlace {
+    /// How many processes were ahead of it.
+    pub ahead: usize,
+    /// For a reader, the writer at the head of the queue.
+    pub writer: Option<Holder>,
 }
 
 /// Who wrote an entry, and whether it expires. One byte, because every reply has room for a holder.
@@ -51,6 +64,7 @@ impl Holder {
                 EntryKind::Foreign
             },
             fingerprint: Uncompared(xxhash_rust::xxh3::xxh3_64(value) as u16),
+            since: Uncompared(stamp::unix_seconds(head).filter(|_| is_ours).unwrap_or(0)),
             ..Self::default()
         }
     }
@@ -79,22 +93,27 @@ impl Holder {
         self.text.note()
     }
 
+    /// Returns when the holder took the key, in whole seconds since the Unix epoch by its own clock. Renewals
+    /// do not change it. `None` for other clients, and for ringlock 0.2.
+    pub fn since(&self) -> Option<Duration> {
+        (self.since.0 > 0).then(|| Duration::from_secs(self.since.0.into()))
+    }
+
     /// Returns a hash that tells the entries of different attempts apart. All readers have the same.
     pub(crate) fn fingerprint(&self) -> u16 {
         self.fingerprint.0
     }
 
-    /// Returns how many processes were queued between this holder and a call that gave up, up to 255.
-    /// The count is kept here because the error variants cannot gain a field.
+    /// Returns the place of a call that gave up. It is kept here because the error variants cannot gain a field.
     #[doc(hidden)]
-    pub fn waiters_ahead(&self) -> u8 {
-        self.waiters_ahead.0
+    pub fn queue_place(&self) -> Option<&QueuePlace> {
+        self.place.0.as_deref()
     }
 
-    /// Sets [`Self::waiters_ahead`].
+    /// Sets [`Self::queue_place`].
     #[doc(hidden)]
-    pub fn set_waiters_ahead(&mut self, waiters: usize) {
-        self.waiters_ahead.0 = u8::try_from(waiters).unwrap_or(u8::MAX);
+    pub fn set_queue_place(&mut self, place: QueuePlace) {
+        self.place.0 = Some(Arc::new(place));
     }
 
     /// Marks the holder's entry as having no expiry.

@@ -147,6 +147,16 @@ impl LockTable {
         })
     }
 
+    /// Returns the token and expiry of every holder of `key` at `now`.
+    pub fn holders(
+        &self,
+        key: &Key,
+        now: Instant,
+    ) -> impl Iterator<Item = (&Token, Option<Instant>)> {
+        let entry = self.entries.get(key).into_iter();
+        entry.flat_map(move |entry| entry.holders(now))
+    }
+
     /// Returns the fence counters that have been used under the current view.
     pub fn counters(&self) -> impl Iterator<Item = (FenceCounterId, u64)> + '_ {
         self.counters.iter().map(|(&slot, &count)| (slot, count))

@@ -168,6 +168,11 @@ impl WaitQueue {
         }
     }
 
+    /// Returns the waiters in their order.
+    pub fn waiters(&self) -> impl Iterator<Item = WaiterId> {
+        self.0.iter().map(|&(_, id)| id)
+    }
+
     /// Returns true if nobody waits.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -5,6 +5,7 @@
 //! busy, one round takes them all.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -134,6 +135,9 @@ impl AcquireAllCall {
             }
         };
         let (guard, turn) = match obstacle {
+            Missing::Refused(_, failed) if self.is_shared(key) && !self.each.retry.is_one_try() => {
+                return Box::pin(self.read(key, failed)).await;
+            }
             Missing::Refused(mut turn, failed) => {
                 (acquire_call.retry(&mut turn, failed, None).await?, turn)
             }
@@ -147,6 +151,29 @@ impl AcquireAllCall {
             guard.hold(ticket);
         }
         Ok(guard)
+    }
+
+    /// Waits to read a key. One reader of the router at a time has its place in the key's queue.
+    async fn read(&self, key: &Key, failed: Box<FailedAttempt>) -> Result<Guard, Error> {
+        let (acquire_call, mut turn) = (self.call_for(key), None);
+        let place = self.each.leases.shared_keys.get_or_insert(key);
+        let (_first, result) = match place.turn.try_lock() {
+            Ok(first) => (first, acquire_call.retry(&mut turn, failed, None).await),
+            Err(_) => {
+                let Ok((first, _)) = acquire_call.become_first(&place).await else {
+                    self.each.leases.lifecycle().check()?;
+                    let ahead = place.last_error.lock().clone();
+                    let error = ahead.map_or(failed.error, Arc::unwrap_or_clone);
+                    return Err(acquire_call.give_up(1, error));
+                };
+                (first, acquire_call.compete(&mut turn).await)
+            }
+        };
+        *place.last_error.lock() = match &result {
+            Err(Error::TimedOut { last, .. }) => Some(Arc::new(Error::clone(last))),
+            _ => None,
+        };
+        result
     }
 
     /// Waits until this process's latest failure at `key` is an outage rather than contention.

@@ -204,9 +204,15 @@ impl<'a> Dispatcher<'a> {
             drain: Box::new(|head| semaphores.history.drain(&lane.unit.semaphore, head)),
             local_queues: Arc::clone(&semaphores.local_queues) as _,
         };
-        let life = lane.unit.each.leases.lifecycle();
         let call = lane.most_urgent(below);
-        Waiter::new(self.queue, call, life, Some(self.profile()), Weak::new()).for_permits(callers)
+        Waiter::new(
+            self.queue,
+            call,
+            &lane.unit.each,
+            Some(self.profile()),
+            Weak::new(),
+        )
+        .for_permits(callers)
     }
 
     /// Records why the callers wait. `None` stands for other holders.

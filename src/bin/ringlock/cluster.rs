@@ -44,6 +44,8 @@ pub(crate) const IN_MEMORY: &str =
 /// The warning of `status` and `doctor` for a cluster that does not wait after a data loss.
 pub(crate) const DATA_LOSS_WARNING: &str = "on_data_loss = \"continue\": after a restart, flush, eviction or promotion of a replica, a key can have two holders";
 
+const WRITES_PAUSED: &str = "the server answers reads but holds writes back, as during CLIENT PAUSE, FAILOVER or SHUTDOWN: wait for that to end, or send it CLIENT UNPAUSE";
+
 /// The maximum number of successive views that a snapshot follows. One step may not be enough,
 /// because all queried members may have been removed since.
 const MAX_STEPS: usize = 4;
@@ -210,9 +212,28 @@ async fn inspect_all(nodes: &[Node]) -> Vec<ServerReport<'_>> {
 }
 
 async fn inspect(server: &Server) -> Result<Inspection<'_>, NodeError> {
-    let mut seen = read_state(server.open().await?).await?;
-    seen.refusal = seen.inspector.refusal().await?;
-    seen.lock_denial = seen.inspector.lock_denial().await?;
+    let seen = read_state(server.open().await?).await?;
+    probe_writes(server, seen, true).await
+}
+
+/// Adds whether the server accepts writes, and with `checks_rights` whether the user may lock.
+async fn probe_writes<'a>(
+    server: &'a Server,
+    mut seen: Inspection<'a>,
+    checks_rights: bool,
+) -> Result<Inspection<'a>, NodeError> {
+    seen.refusal = match seen.inspector.refusal().await {
+        // The timeout has closed the connection. A server that has died fails the reads too.
+        Err(error) if error.kind() == NodeErrorKind::Timeout => {
+            let mut seen = read_state(server.open().await?).await?;
+            seen.refusal = Some(NodeError::new(NodeErrorKind::NotReady, WRITES_PAUSED));
+            return Ok(seen);
+        }
+        probed => probed?,
+    };
+    if checks_rights {
+        seen.lock_denial = seen.inspector.lock_denial().await?;
+    }
     Ok(seen)
 }
 

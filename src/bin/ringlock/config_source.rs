@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::time::SystemTime;
 
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -146,6 +147,18 @@ impl ConfigSource {
 
     pub(crate) fn is_file(&self) -> bool {
         matches!(self, Self::File { .. })
+    }
+
+    /// Returns when the file was last changed. A pipe has no such time, because it cannot be read again.
+    pub(crate) fn modified(&self) -> Option<SystemTime> {
+        let Self::File { path, .. } = self else {
+            return None;
+        };
+        path.metadata()
+            .ok()
+            .filter(|it| it.is_file())?
+            .modified()
+            .ok()
     }
 
     /// Reads the configuration without contacting any server.

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use ringlock::Key;
-use ringlock::unstable::node::redis::inspect::{Cursor, Entry};
+use ringlock::unstable::node::redis::inspect::{Cursor, Entry, Sampled};
 use serde::Serialize;
 
 use crate::cluster::ClusterSnapshot;
+use crate::key_state::{KeyState, subject};
 use crate::key_text::KeyText;
 use crate::locks_view::{LockView, LocksView};
 use crate::output::printable;
@@ -20,6 +21,12 @@ const REPLACED_PER_POLL: usize = 16;
 /// A key is replaced after being free for this many consecutive polls, unless it is known to change
 /// holders.
 const MAX_FREE_POLLS: u32 = 3;
+
+/// How many keys with waiters are tracked beyond a full sample.
+const MAX_AWAITED_KEYS: usize = 32;
+
+/// No further semaphore is tracked once a poll reads this many permits, unless it has waiters.
+const MAX_PERMITS: usize = 1024;
 
 /// How many holders of each key are listed.
 const LISTED_HOLDERS: usize = 3;
@@ -39,15 +46,8 @@ pub(crate) struct FollowedKey {
     pub(crate) nodes: Vec<String>,
     /// The remaining TTL when the lock was last seen; `null` if it has no expiry.
     pub(crate) remaining_ms: Option<u64>,
-    #[serde(skip)]
-    pub(crate) is_locked: bool,
-}
-
-impl FollowedKey {
-    /// Returns the most recent holder label.
-    pub(crate) fn holder(&self) -> &str {
-        self.holders.first().map_or("-", String::as_str)
-    }
+    /// The key at the last poll.
+    pub(crate) state: KeyState,
 }
 
 #[derive(Default)]
@@ -55,6 +55,8 @@ struct Trace {
     report: FollowedKey,
     /// The lease that was found last.
     last: Option<Entry>,
+    /// Whether a scan has found its wait queue, which has had waiters since.
+    has_queue: bool,
     poll_count: u32,
     /// Bitmaps with one bit per poll, newest lowest: whether the key was locked, and whether its
     /// lease had changed.
@@ -70,7 +72,9 @@ pub(crate) struct FollowedKeys {
     /// The total number of keys tracked so far.
     pub(crate) total: usize,
     /// Each node's scan cursor for the next sample.
-    cursors: BTreeMap<String, Cursor>,
+    cursors: BTreeMap<(String, Sampled), Cursor>,
+    /// Why the last poll could not read the keys of some nodes.
+    pub(crate) problems: Vec<String>,
 }
 
 impl FollowedKeys {
@@ -80,22 +84,48 @@ impl FollowedKeys {
             traces: BTreeMap::new(),
             total: 0,
             cursors: BTreeMap::new(),
+            problems: Vec::new(),
         }
     }
 
     /// Polls the tracked keys, and replaces free keys with new ones.
     pub(crate) async fn poll(&mut self, snapshot: &mut ClusterSnapshot<'_>) {
         self.make_room();
-        self.sample(snapshot).await;
+        self.problems.clear();
+        self.sample(snapshot, Sampled::Queues, self.most + MAX_AWAITED_KEYS)
+            .await;
+        if snapshot
+            .view
+            .as_ref()
+            .is_some_and(|it| !it.topology().permits.is_empty())
+        {
+            // Half of the room stays for locks.
+            self.sample(
+                snapshot,
+                Sampled::Permits,
+                self.most.midpoint(self.traces.len()),
+            )
+            .await;
+        }
+        self.sample(snapshot, Sampled::Locks, self.most).await;
         let keys: Vec<Key> = self.traces.keys().cloned().collect();
-        let found = snapshot.find(&keys).await;
+        let awaited = self.traces.iter().filter(|it| it.1.has_queue);
+        let awaited: Vec<Key> = awaited.map(|it| it.0.clone()).collect();
+        let (states, found) = snapshot.key_states_with(&keys, &awaited).await;
+        let skipped = found.skipped.iter();
+        self.problems
+            .extend(skipped.map(|it| format!("node {}: {}", it.node, it.reason)));
+        self.problems.sort();
+        self.problems.dedup();
         let reports = &snapshot.server_reports;
         let name = |&index: &usize| reports[index].name.clone();
-        for (key, trace) in &mut self.traces {
+        for ((key, trace), state) in self.traces.iter_mut().zip(states) {
+            trace.report.key = KeyText::new(key.route());
+            trace.has_queue = !state.waiting.is_empty();
+            trace.report.state = state;
             let lock = main_lock(&found, key);
             trace.record(lock);
             if let Some(lock) = lock {
-                trace.report.key = KeyText::new(key.as_bytes());
                 trace.report.nodes = lock.on.iter().map(name).collect();
             }
         }
@@ -109,7 +139,8 @@ impl FollowedKeys {
         if self.traces.len() < self.most {
             return;
         }
-        let quiet = self.traces.iter().filter(|(_, trace)| trace.changed == 0);
+        let is_quiet = |trace: &Trace| trace.changed == 0 && trace.report.state.waiting.is_empty();
+        let quiet = self.traces.iter().filter(|(_, trace)| is_quiet(trace));
         let mut quiet: Vec<(u32, Key)> = quiet
             .map(|(key, it)| (it.poll_count, key.clone()))
             .collect();
@@ -119,34 +150,55 @@ impl FollowedKeys {
         }
     }
 
-    /// Fills the sample with the same number of keys from each node.
-    async fn sample(&mut self, snapshot: &mut ClusterSnapshot<'_>) {
-        let room = self.most - self.traces.len();
+    /// Fills the sample up to `total` keys, with the same number of a `kind` from each node.
+    async fn sample(&mut self, snapshot: &mut ClusterSnapshot<'_>, kind: Sampled, total: usize) {
+        let room = total.saturating_sub(self.traces.len());
         if room == 0 {
             return;
         }
         let max = room.div_ceil(snapshot.server_reports.len().max(1));
         let cursors = &self.cursors;
         let samples = snapshot.server_reports.iter_mut().map(async |report| {
-            let seen = report.seen.as_mut().ok()?;
-            let from = cursors.get(&report.name).cloned().unwrap_or_default();
-            let (keys, next) = seen.inspector.sample(from, max).await.ok()?;
-            Some((report.name.clone(), keys, next))
+            let place = (report.name.clone(), kind);
+            let from = cursors.get(&place).cloned().unwrap_or_default();
+            let sample = report
+                .seen
+                .as_mut()
+                .ok()?
+                .inspector
+                .sample(kind, from, max)
+                .await;
+            Some((place, sample))
         });
-        let samples = join_all(samples).await;
-        for (node, keys, next) in samples.into_iter().flatten() {
-            self.cursors.insert(node, next);
-            let keys = keys
-                .into_iter()
-                .filter(|key| !self.traces.contains_key(key));
-            let new: Vec<Key> = keys.take(max.min(self.most - self.traces.len())).collect();
-            self.total += new.len();
-            self.traces
-                .extend(new.into_iter().map(|key| (key, Trace::default())));
+        for (place, sample) in join_all(samples).await.into_iter().flatten() {
+            let (keys, next) = match sample {
+                Ok(sample) => sample,
+                Err(error) => {
+                    self.problems.push(format!("node {}: {error:#}", place.0));
+                    continue;
+                }
+            };
+            self.cursors.insert(place, next);
+            let (before, end) = (self.traces.len(), total.min(self.traces.len() + max));
+            for key in keys.iter().map(subject) {
+                let semaphores = self.traces.keys().filter(|it| it.as_permit().is_some());
+                let permits = || {
+                    semaphores
+                        .filter_map(|it| snapshot.permit_limit(it))
+                        .map(usize::from)
+                        .sum::<usize>()
+                };
+                if self.traces.len() >= end || kind == Sampled::Permits && permits() >= MAX_PERMITS
+                {
+                    break;
+                }
+                self.traces.entry(key).or_default().has_queue |= kind == Sampled::Queues;
+            }
+            self.total += self.traces.len() - before;
         }
     }
 
-    /// Returns each key's statistics, with the most holder changes first.
+    /// Returns each key's statistics: first by waiters, then by holder changes, then by age.
     pub(crate) fn reports(&self) -> Vec<FollowedKey> {
         let mut reports: Vec<FollowedKey> = self
             .traces
@@ -154,14 +206,21 @@ impl FollowedKeys {
             .map(|trace| trace.report.clone())
             .collect();
         // The sort is stable, so ties stay in name order.
-        reports.sort_by_key(|key| Reverse((key.changes, key.seen)));
+        reports.sort_by_key(|key| {
+            Reverse((
+                key.state.waiting.len(),
+                key.changes,
+                key.state.held_ms(),
+                key.seen,
+            ))
+        });
         reports
     }
 }
 
 /// Returns the lock that is on the most nodes, if several clients have entries.
 fn main_lock<'a>(found: &'a LocksView, key: &Key) -> Option<&'a LockView> {
-    let own = found.all.iter().filter(|lock| lock.key == *key);
+    let own = found.all.iter().filter(|lock| subject(&lock.key) == *key);
     own.max_by_key(|lock| lock.on.len())
 }
 
@@ -187,7 +246,6 @@ impl Trace {
                 remaining.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
             self.last = Some(entry.clone());
         }
-        report.is_locked = lock.is_some();
         report.changes = self.changed.count_ones();
         report.seen = self.locked.count_ones();
     }

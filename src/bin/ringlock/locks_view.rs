@@ -1,7 +1,8 @@
 //! The holder of each key, combined from the entries on the nodes.
 
 use futures_util::future::join_all;
-use ringlock::unstable::node::redis::inspect::{Entry, Found, MAX_READERS};
+use ringlock::unstable::node::crowd::MAX_LISTED;
+use ringlock::unstable::node::redis::inspect::{Entry, Found};
 use ringlock::{Key, NodeError};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::FenceCounterId;
@@ -66,7 +67,7 @@ impl ClusterSnapshot<'_> {
                 match &found[at] {
                     Found::Held(entry) => locks.add(first, key, *index, entry),
                     Found::Shared(readers) => {
-                        if readers.len() == MAX_READERS {
+                        if readers.len() == MAX_LISTED {
                             locks.crowded = Some(key.clone());
                         }
                         for reader in readers {

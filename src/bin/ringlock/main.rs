@@ -10,7 +10,9 @@ mod followed_keys;
 mod help;
 mod init_policy;
 mod interrupts;
+mod key_state;
 mod key_text;
+mod lease_row;
 mod locks_view;
 mod node_text;
 mod notices;
@@ -162,8 +164,10 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             Command::Locks(options) => locks::run(&options, &config, output).await,
             Command::Release(options) => release::run(&options, &config, output).await,
             Command::Status(options) => status::run(&options, &config, &source, output).await,
-            Command::Top(options) => top::run(options, config, output).await,
-            Command::ServeStatus(options) => serve_status::run(options, config, output).await,
+            Command::Top(options) => top::run(options, config, &source, output).await,
+            Command::ServeStatus(options) => {
+                serve_status::run(options, config, &source, output).await
+            }
             Command::Doctor(_)
             | Command::Exec(_)
             | Command::Elect(_)

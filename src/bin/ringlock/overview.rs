@@ -4,22 +4,27 @@ mod change;
 pub(crate) mod figures;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
-use ringlock::Config;
 use ringlock::unstable::parse_duration;
+use ringlock::{Config, Key, OnDataLoss};
 use ringlock_proto::membership::view::View;
 use ringlock_ring::fraction;
 use serde::Serialize;
+use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::change::Change;
 use self::change::ChangeObserver;
 use self::figures::count;
 use crate::cluster::monitor::Monitor;
-use crate::cluster::{Cluster, ClusterSnapshot, State, ViewState};
+use crate::cluster::{Cluster, ClusterSnapshot, DATA_LOSS_WARNING, State, ViewState};
+use crate::commands::locks::NO_LOCK;
+use crate::commands::status::configuration_notes;
 use crate::commands::status::hot::{self, TimedPulse};
+use crate::config_source::ConfigSource;
 use crate::followed_keys::{FollowedKey, FollowedKeys};
+use crate::key_state::KeyState;
 use crate::output::Failure;
 
 /// The delay before the second poll. It is short because rates need two readings.
@@ -34,10 +39,10 @@ const MAX_FOLLOWED_KEYS: usize = 128;
 /// The polling options.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct PollOptions {
-    /// The polling interval, from 500ms to 1m. Each poll costs a server about 20 commands, up to 20 short
-    /// scans, and two cheap reads for each of up to 128 tracked keys.
+    /// The polling interval, from 500ms to 1m. Each poll costs a server about 20 commands, up to 60 short
+    /// scans, and a few cheap reads for each of up to 160 tracked keys.
     #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = parse_interval)]
-    every: Duration,
+    pub(crate) every: Duration,
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
@@ -52,10 +57,16 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 /// A cluster at one moment.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Overview {
+    /// When the servers were read, in RFC 3339.
+    pub(crate) time: String,
+    /// Whether `status` would fail.
+    pub(crate) is_degraded: bool,
     /// A summary of lock availability.
     pub(crate) summary: String,
     /// The risks that the summary does not show.
     pub(crate) warnings: Vec<String>,
+    /// The other lines of `status`: the affected prefixes, the causes and the next steps.
+    pub(crate) advice: Vec<String>,
     /// The newest view that is served; `null` if there is none.
     pub(crate) view: Option<String>,
     /// Whether the view is known, and if not, why.
@@ -64,8 +75,10 @@ pub(crate) struct Overview {
     pub(crate) nodes: Vec<Node>,
     /// The membership change in progress; `null` if the view is stable.
     pub(crate) change: Option<Change>,
-    /// A sample of the locked keys, with the most holder changes first.
+    /// A sample of the locked keys, with the most waiters first.
     pub(crate) keys: Vec<FollowedKey>,
+    /// Why the keys of some nodes could not be read.
+    pub(crate) key_problems: Vec<String>,
     #[serde(skip)]
     pub(crate) served: Option<Arc<View>>,
 }
@@ -76,8 +89,8 @@ pub(crate) struct Node {
     pub(crate) state: State,
     pub(crate) reason: Option<String>,
     pub(crate) round_trip_ms: Option<f64>,
-    /// The number of keys with an expiry, which is the number of locks in a dedicated database.
-    pub(crate) locks: Option<u64>,
+    /// The number of keys with an expiry, those of other applications included.
+    pub(crate) expiring_keys: Option<u64>,
     /// The number of keys that routers are waiting for.
     pub(crate) watched_keys: Option<u64>,
     /// The fraction of the ring that the node owns.
@@ -87,15 +100,6 @@ pub(crate) struct Node {
 }
 
 impl Overview {
-    /// Whether all nodes serve the view, or have yet to join it.
-    pub(crate) fn is_healthy(&self) -> bool {
-        self.view.is_some()
-            && self
-                .nodes
-                .iter()
-                .all(|node| node.state.serves() || node.state == State::Pending)
-    }
-
     /// Describes the view and how many nodes serve it.
     pub(crate) fn view_summary(&self) -> String {
         let serving = self.nodes.iter().filter(|node| node.state.serves());
@@ -115,33 +119,73 @@ impl Overview {
         [
             ("attempts/s", sum(|node| node.load.attempts_per_second)),
             ("commands/s", sum(|node| node.load.commands_per_second)),
-            ("expiring keys", sum(|node| node.locks.map(|n| n as f64))),
+            (
+                "expiring keys",
+                sum(|node| node.expiring_keys.map(|n| n as f64)),
+            ),
             ("awaited", sum(|node| node.watched_keys.map(|n| n as f64))),
         ]
     }
 }
 
-/// Polls the servers and passes each overview to `publish`. Returns only if the configuration
-/// yields no servers to inspect.
+/// A request to look a key up between two polls.
+pub(crate) type Lookup = (Key, oneshot::Sender<LookedUp>);
+
+/// The answer to a [`Lookup`].
+#[derive(Debug, Default)]
+pub(crate) struct LookedUp {
+    pub(crate) states: Vec<KeyState>,
+    /// Why a holder may be missing.
+    pub(crate) problems: Vec<String>,
+}
+
+/// Polls the servers, passes each overview to `publish`, and answers `lookups`. Returns only if the
+/// configuration yields no servers to inspect.
 pub(crate) async fn observe(
-    config: Config,
+    mut config: Config,
+    source: &ConfigSource,
     pace: PollOptions,
+    mut lookups: mpsc::Receiver<Lookup>,
     mut publish: impl FnMut(Overview),
 ) -> Result<!, Failure> {
     let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
+    let (mut modified, mut warning) = (source.modified(), None);
     loop {
-        // Each iteration observes the servers of one view.
+        // Each iteration observes the servers of one view and one configuration.
         let cluster = Cluster::new(&config)?;
         let mut next = Instant::now() + SECOND_POLL_DELAY;
         let mut observer = Observer::new(Monitor::begin(&cluster).await?);
         loop {
-            publish(observer.poll(&config, &mut keys).await);
-            if !observer.monitor.refresh(next).await {
+            let mut overview = observer.poll(&config, source, &mut keys).await;
+            overview.warnings.extend(warning.clone());
+            publish(overview);
+            observer.answer(&mut lookups, next).await;
+            if source.modified() != modified || !observer.monitor.refresh(next).await {
                 break;
             }
             next = Instant::now() + pace.every;
         }
+        modified = source.modified();
+        if modified.is_some() || !source.is_file() {
+            warning = match reread(source).await {
+                Ok(fresh) => {
+                    config = fresh;
+                    None
+                }
+                Err(failure) => Some(format!(
+                    "warning: the earlier configuration is shown: {}",
+                    failure.message
+                )),
+            };
+        }
     }
+}
+
+/// Returns the configuration that `status` would use now, if it can be observed.
+async fn reread(source: &ConfigSource) -> Result<Config, Failure> {
+    let config = source.complete(source.checked()?).await?;
+    Cluster::new(&config)?.snapshot().await?;
+    Ok(config)
 }
 
 /// Observes the servers of one view.
@@ -165,15 +209,56 @@ impl<'a> Observer<'a> {
         }
     }
 
-    async fn poll(&mut self, config: &Config, keys: &mut FollowedKeys) -> Overview {
+    /// Answers `lookups` until the `next` poll.
+    async fn answer(&mut self, lookups: &mut mpsc::Receiver<Lookup>, next: Instant) {
+        loop {
+            let (key, answer) = tokio::select! {
+                biased;
+                () = self.monitor.reconnect(next) => return,
+                Some(lookup) = lookups.recv() => lookup,
+            };
+            let (states, found) = self.monitor.snapshot.look_up(&key).await;
+            let skipped = found
+                .skipped
+                .iter()
+                .map(|it| format!("node {} was skipped: {}", it.node, it.reason));
+            let data = found.no_locks.first().map(|_| NO_LOCK.into());
+            let problems = skipped.chain(data).collect();
+            // The client may have left.
+            _ = answer.send(LookedUp { states, problems });
+        }
+    }
+
+    async fn poll(
+        &mut self,
+        config: &Config,
+        source: &ConfigSource,
+        keys: &mut FollowedKeys,
+    ) -> Overview {
         let snapshot = &mut self.monitor.snapshot;
         let change = self.change.as_mut().map(|change| change.observe(snapshot));
         // Collect these before the unsuitable servers are removed from the snapshot.
         let (mut nodes, knowledge) = (nodes(snapshot), snapshot.view_state());
-        let health = snapshot.health(config);
+        let (time, health, advice) = (
+            SystemTime::now(),
+            snapshot.health(config),
+            snapshot.advice(config),
+        );
+        let outages = health.availability.human();
+        let outages = outages.lines().skip(1).map(Into::into).collect();
+        let notes = configuration_notes(config, snapshot, &advice);
+        let advice = [outages, notes, advice.views.clone(), advice.lines()].concat();
+        let mut warnings = health.warnings;
+        if self
+            .view
+            .as_ref()
+            .is_some_and(|it| it.on_data_loss() == OnDataLoss::Continue)
+        {
+            warnings.push(DATA_LOSS_WARNING.into());
+        }
         keys.poll(snapshot).await;
         let mut locked = keys.reports();
-        locked.retain(|key| key.is_locked);
+        locked.retain(|key| !key.state.is_unused());
         let id = self.view.as_ref().map(|view| view.id());
         let pulses = hot::read_counters(snapshot, id).await;
         let before = std::mem::take(&mut self.pulses).into_iter();
@@ -183,13 +268,17 @@ impl<'a> Observer<'a> {
         for ((node, load), (_, pulse)) in nodes.iter_mut().zip(loads).zip(&pulses) {
             let pulse = pulse.as_ref().map(|(_, pulse)| pulse);
             node.load = load;
-            node.locks = pulse.and_then(|pulse| pulse.expiring);
+            node.expiring_keys = pulse.and_then(|pulse| pulse.expiring);
             node.watched_keys = pulse.and_then(|pulse| pulse.watched);
         }
         self.pulses = pulses.into_iter().map(|(_, pulse)| pulse).collect();
         Overview {
             summary: health.availability.summary,
-            warnings: health.warnings,
+            time: humantime::format_rfc3339_seconds(time).to_string(),
+            is_degraded: health.is_degraded,
+            warnings,
+            advice: advice.iter().map(|it| source.qualify(it)).collect(),
+            key_problems: keys.problems.clone(),
             view: id.map(|id| id.to_string()),
             knowledge,
             nodes,
@@ -219,7 +308,7 @@ fn nodes(snapshot: &ClusterSnapshot<'_>) -> Vec<Node> {
             .as_ref()
             .ok()
             .map(|seen| seen.facts.round_trip().as_secs_f64() * 1e3),
-        locks: None,
+        expiring_keys: None,
         watched_keys: None,
         ring_share: share(&report.name),
         load: hot::Node::unobserved(&report.name),

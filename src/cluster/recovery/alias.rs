@@ -16,6 +16,7 @@ use ringlock_ring::NodeIndex;
 use crate::clock;
 use crate::cluster::control::fan_out::{self, await_handshake};
 use crate::config::{ConfigError, OnDataLoss};
+use crate::node::crowd::Crowd;
 use crate::node::wait_queue::WaitQueues;
 use crate::node::{Interest, Node, RecallSink, ReplyTo, Watch};
 use crate::proto::lease::{Key, RecallId};
@@ -218,6 +219,10 @@ impl Node for AliasedNode {
 
     fn wait_queues(&self) -> Option<Arc<dyn WaitQueues>> {
         self.current().wait_queues()
+    }
+
+    fn crowd(&self, key: &Key) -> BoxFuture<'_, Option<Crowd>> {
+        self.current().crowd(key)
     }
 
     fn recall(&self, owner: RecallId, key: &Key) {

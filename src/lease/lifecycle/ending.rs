@@ -128,7 +128,7 @@ impl Lease {
             self.context.scheduler.forget(&**self);
         }
         let held = now.saturating_since(granted_at);
-        counters.meter.hold.record_duration(held);
+        counters.meter.ended(self.kind, granted_at, held);
         if let Some(turn) = &mut turn {
             turn.record_hold(held);
         }

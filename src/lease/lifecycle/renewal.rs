@@ -110,6 +110,9 @@ fn extend(
     let newest = lease_state.record().newest().at.newest().map(Arc::clone);
     let token = lease.current_token();
     let params = lease_state.extend(newest, (&lease.key, &token), ttl, t0)?;
+    // Under the lease's mutex, so that its end comes afterward.
+    let meter = &lease.context.counters.meter;
+    meter.renewing(lease.kind, lease_state.granted_at(), t0);
     Some((Arc::clone(&lease_state.record().newest().at), params))
 }
 

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
-use crate::node::wait_queue::{Join, QueueStatus, WaitQueues, Waiters};
-use crate::proto::lease::Key;
+use crate::node::crowd::{KeyWaiter, MAX_LISTED};
+use crate::node::wait_queue::{Join, QueueStatus, Registered, WaitQueues, Waiters};
+use crate::proto::lease::{Holder, Key};
 use crate::proto::node::wait_queue::{WaitQueue, WaiterId, WaiterProfile};
 use crate::runtime::shrink::shrink_if_sparse;
 
@@ -21,6 +21,13 @@ struct State {
 }
 
 impl MemoryQueues {
+    pub(super) fn waiters(&self, key: &Key) -> Vec<KeyWaiter> {
+        let State { queues, waiters } = &*self.0.lock();
+        let ids = queues.get(key).into_iter().flat_map(WaitQueue::waiters);
+        let waiter = |id| KeyWaiter::new(id, waiters.name(id));
+        ids.take(MAX_LISTED).map(waiter).collect()
+    }
+
     /// Drops all queues, as a server does when it loses its connections.
     pub(super) fn clear(&self) {
         let mut state = self.0.lock();
@@ -30,8 +37,12 @@ impl MemoryQueues {
 }
 
 impl WaitQueues for MemoryQueues {
-    fn register(&self, profile: WaiterProfile) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
-        self.0.lock().waiters.add(0, profile)
+    fn register(&self, profile: WaiterProfile, label: Option<&str>) -> Option<Registered> {
+        self.0.lock().waiters.add(0, profile, label)
+    }
+
+    fn writer_ahead(&self, waiter: WaiterId) -> Option<Holder> {
+        self.0.lock().waiters.writer_ahead(waiter)
     }
 
     fn join(&self, key: &Key, waiter: WaiterId, join: Join) {
@@ -40,7 +51,9 @@ impl WaitQueues for MemoryQueues {
             waiters.set_status(waiter, QueueStatus::Unused);
         } else if waiters.set_status(waiter, QueueStatus::Pending) {
             let queue = queues.entry(key.clone()).or_default();
-            waiters.set_position(waiter, queue.join(waiter, waiters.ticket(waiter, join)));
+            let position = queue.join(waiter, waiters.ticket(waiter, join));
+            let head = waiters.name(position.head).map(Holder::from_stored);
+            waiters.set_position(waiter, position, head);
         }
     }
 

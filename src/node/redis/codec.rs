@@ -9,6 +9,7 @@ pub(crate) mod control;
 pub(crate) mod decode;
 pub(crate) mod encode;
 pub(crate) mod key_replies;
+pub(crate) mod readers;
 pub(crate) mod request;
 pub(crate) mod scripts;
 pub(crate) mod silence;

@@ -39,10 +39,10 @@ mod pulse;
 mod readers;
 mod scan;
 mod server;
+mod waiters;
 
 pub use self::facts::Facts;
-pub use self::pulse::{Cursor, Pulse};
-pub use self::readers::MAX_READERS;
+pub use self::pulse::{Cursor, Pulse, Sampled};
 pub use self::scan::{MAX_SCAN_ROUNDS, Scan};
 pub use self::server::{Credentials, Server};
 pub use crate::node::redis::connection::server_info::EVICTION_CHOICES;
@@ -596,7 +596,7 @@ pub enum Found {
     Free,
     /// The key holds an exclusive lock.
     Held(Entry),
-    /// The key holds a shared lock, and these are up to [`MAX_READERS`] of its readers. The list is
+    /// The key holds a shared lock, and these are up to [`MAX_LISTED`](crate::node::crowd::MAX_LISTED) of its readers. The list is
     /// empty if the readers have left and the key is reserved for a waiting writer.
     Shared(Vec<Entry>),
     /// The key holds a value that is not a lock. Under a custom key prefix, that is any value that
@@ -698,7 +698,7 @@ pub(crate) fn fuzz(replies: &[u8]) {
         let _ = format!("{found:?}");
     }
     let mut values = Replies::new(replies);
-    let now = readers::time(&mut values).unwrap_or(0);
+    let now = crate::node::redis::codec::readers::time(&mut values).unwrap_or(0);
     while let Some(found) = readers::found(&mut values, now) {
         let _ = format!("{found:?}");
     }

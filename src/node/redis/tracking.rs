@@ -9,7 +9,7 @@
 
 mod absent_keys;
 pub(crate) mod hints;
-mod queues;
+pub(crate) mod queues;
 mod recalls;
 mod session;
 mod tracker;

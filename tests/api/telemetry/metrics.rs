@@ -10,7 +10,8 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use ringlock::{Error, Init, Loss, MemoryNode, Router, RouterBuilder};
 
 use ringlock_test_support::{
-    BRIEF_TTL, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, is_waiting, ms, name,
+    BRIEF_TTL, KEY, RENEWED_TTL, RedisServer, TEST_TIMEOUT, eventually, is_waiting, ms, name,
+    wait_until,
 };
 
 /// What the recorders have recorded so far.
@@ -25,7 +26,7 @@ impl Record {
     fn series(&self) -> BTreeMap<String, f64> {
         let mut newest = BTreeMap::new();
         // A background task may report between the two readings.
-        ringlock_test_support::wait_until(TEST_TIMEOUT, "both exporters agree", || {
+        wait_until(TEST_TIMEOUT, "both exporters agree", || {
             newest = series(&self.newest.render());
             let previous = series(&self.previous.render());
             // Each exporter adds a histogram's values up in an order of its own.
@@ -187,15 +188,16 @@ fn calls_count_by_how_they_end() {
     recorded(async |record| {
         let nodes = nodes(3);
         let router = in_memory(&nodes, 3).connect().await.unwrap();
-        let ended =
-            |outcome| record.value(&format!("ringlock_acquires_total{{outcome=\"{outcome}\"}}"));
+        let ended = |outcome| {
+            record.value(&format!(
+                "ringlock_acquires_total{{kind=\"lock\",outcome=\"{outcome}\"}}"
+            ))
+        };
+        let of_locks = |name| record.value(&format!("{name}{{kind=\"lock\"}}"));
         let guard = router.acquire(KEY).ttl(ms(30_000)).await.unwrap();
         assert_eq!(ended("granted"), 1.0);
-        assert_eq!(record.value("ringlock_acquire_wait_seconds_count"), 1.0);
-        assert_eq!(
-            (router.stats().held, record.value("ringlock_held")),
-            (1, 1.0)
-        );
+        assert_eq!(of_locks("ringlock_acquire_wait_seconds_count"), 1.0);
+        assert_eq!((router.stats().held, of_locks("ringlock_held")), (1, 1.0));
 
         assert!(matches!(
             router.try_acquire(KEY).await,
@@ -225,11 +227,8 @@ fn calls_count_by_how_they_end() {
         assert_eq!(ended("refused"), 2.0);
 
         guard.release().await.unwrap();
-        assert_eq!(
-            (router.stats().held, record.value("ringlock_held")),
-            (0, 0.0)
-        );
-        assert_eq!(record.value("ringlock_hold_seconds_count"), 1.0);
+        assert_eq!((router.stats().held, of_locks("ringlock_held")), (0, 0.0));
+        assert_eq!(of_locks("ringlock_hold_seconds_count"), 1.0);
         assert_eq!(
             record.value("ringlock_releases_total{outcome=\"in_time\"}"),
             1.0
@@ -292,8 +291,37 @@ fn leases_count_by_how_they_end() {
         nodes[0].delete(guard.key());
         guard.release().await.unwrap();
         assert_eq!(record.value("ringlock_gone_total"), 1.0);
-        assert_eq!(record.value("ringlock_held"), 0.0);
+        assert_eq!(record.value("ringlock_held{kind=\"lock\"}"), 0.0);
         assert_eq!(router.stats().lost, 3);
+    });
+}
+
+#[test]
+#[ignore = "the oldest lease is that of the whole process"]
+fn kinds_are_told_apart_and_the_oldest_lease_has_its_age() {
+    recorded(async |record| {
+        let builder = in_memory(&nodes(1), 1).shared_leases().permits("api/", 2);
+        let router = builder.connect().await.unwrap();
+        let reader = router
+            .acquire(KEY)
+            .shared()
+            .ttl(RENEWED_TTL)
+            .keep_alive()
+            .await
+            .unwrap();
+        let _permits = router.permits("api/x").acquire().weight(2).await.unwrap();
+        let _leader = router.election("leader").campaign("").await.unwrap();
+        let value = |name: &str, kind: &str| record.value(&format!("{name}{{kind=\"{kind}\"}}"));
+        let held = ["lock", "reader", "permit", "election"].map(|it| value("ringlock_held", it));
+        assert_eq!(held, [0.0, 1.0, 2.0, 1.0]);
+        let oldest = || value("ringlock_oldest_lease_seconds", "reader");
+        eventually(TEST_TIMEOUT, "it has aged", || oldest() >= 2.0).await;
+        let younger = router.acquire("other").shared().await.unwrap();
+        younger.extend().await.unwrap();
+        younger.release().await.unwrap();
+        assert!(oldest() >= 2.0);
+        reader.release().await.unwrap();
+        wait_until(TEST_TIMEOUT, "it has ended", || oldest() == 0.0);
     });
 }
 
@@ -441,7 +469,7 @@ async fn a_recorder_is_called_in_the_applications_runtime_and_never_by_a_thread_
         .unwrap();
     let helper = ("ringlock-helper".to_owned(), true);
     // No caller is left to report the renewals.
-    ringlock_test_support::wait_until(4 * TEST_TIMEOUT, "the helper reports", || {
+    wait_until(4 * TEST_TIMEOUT, "the helper reports", || {
         router.stats().extended > 0 && places.0.lock().contains(&helper)
     });
     let places = places.0.lock();

@@ -1,4 +1,6 @@
-//! `serve-status`: the page, its events, and the requests that it refuses.
+//! `serve-status`: the page, its updates, and the requests that it refuses.
+
+mod browser;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -195,24 +197,73 @@ fn only_this_machine_reaches_it_by_default() {
 }
 
 #[test]
-fn events_bring_each_poll_and_names_are_escaped() {
+fn an_update_escapes_names_and_omits_a_known_ring() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     let site = Site::open(&testbed, &["127.0.0.1:0"]);
     site.status();
-    let mut stream = site.connect();
-    write!(stream, "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
-    let lines = BufReader::new(stream).lines().map(Result::unwrap);
-    let mut lines = lines.filter(|line| line.starts_with("data: "));
-    assert!(lines.next().unwrap().contains("<path"));
+    let first = site.get("/main").body;
+    assert!(first.contains("<path"), "{first}");
+    let ring = first
+        .split("data-ring=\"")
+        .nth(1)
+        .unwrap()
+        .split('"')
+        .next()
+        .unwrap();
     testbed.set(0, "<script>alert(1)</script>", TOKEN, 60_000);
-    let found = lines.take(100).find(|line| line.contains("alert(1)"));
-    let found = found.expect("the lock is reported");
+    let update = || site.get(&format!("/main?ring={ring}")).body;
+    until("the lock is reported", || update().contains("alert(1)"));
+    let found = update();
     assert!(
         found.contains("&lt;script&gt;") && !found.contains("<script"),
         "{found}"
     );
     assert!(!found.contains("<path"), "the ring is sent again: {found}");
+}
+
+#[test]
+fn the_page_has_the_verdict_and_the_advice_of_status_for_the_current_file() {
+    let testbed = Testbed::new(3, 1);
+    testbed.init();
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    assert_eq!(site.status()["is_degraded"], false);
+    testbed.amend("replicas = 1", "replicas = 3");
+    until("it has read the file", || {
+        site.status()["is_degraded"] == true
+    });
+    let (page, status) = (site.get("/").body, testbed.run(&["status"]).stdout);
+    assert!(
+        page.contains("id=\"summary\" class=\"bad\"") && page.contains("less safe than configured"),
+        "{page}"
+    );
+    for line in site.status()["advice"].as_array().unwrap() {
+        assert!(status.contains(line.as_str().unwrap()), "{line}: {status}");
+    }
+}
+
+#[test]
+fn keys_that_cannot_be_read_are_not_called_free() {
+    let mut testbed = Testbed::new(1, 1);
+    testbed.init();
+    testbed.set(0, "k", TOKEN, 60_000);
+    crate::support::servers::run(&testbed.servers[0], &["ACL", "SETUSER", "default", "-scan"]);
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    site.status();
+    let page = site.get("/?key=k").body;
+    assert!(
+        page.contains("Keys could not be read") && page.contains("web-1:42"),
+        "{page}"
+    );
+    testbed.servers[0].kill();
+    until("it says why", || {
+        site.get("/?key=k").body.contains("was skipped")
+    });
+    let page = site.get("/?key=k").body;
+    assert!(
+        !page.contains("Nobody holds it") && !page.contains("no lock"),
+        "{page}"
+    );
 }
 
 /// A browser sends the requests of other sites' pages with their `Origin`, and lets them read
@@ -224,7 +275,7 @@ fn pages_of_other_sites_may_read_nothing() {
     for (request, code) in [
         ("GET /", 200),
         ("GET /status.json", 200),
-        ("HEAD /events", 200),
+        ("HEAD /main", 200),
         ("OPTIONS /status.json", 405),
         ("POST /status.json", 405),
     ] {

@@ -94,7 +94,7 @@ fn it_shows_keys_and_what_the_nodes_do() {
     assert_eq!(look["keys"], Value::Array(Vec::new()), "{look:#}");
     for node in look["nodes"].as_array().unwrap() {
         assert_eq!(
-            (&node["locks"], &node["watched_keys"]),
+            (&node["expiring_keys"], &node["watched_keys"]),
             (&0.into(), &0.into())
         );
         assert!((0.2..0.5).contains(&node["ring_share"].as_f64().unwrap()));

@@ -18,6 +18,8 @@ pub(crate) struct Health {
     pub(crate) warnings: Vec<String>,
     /// Whether keys are affected or moving, and routers take care of all of that.
     pub(crate) needs_no_action: bool,
+    /// Whether `status` fails.
+    pub(crate) is_degraded: bool,
 }
 
 impl ClusterSnapshot<'_> {
@@ -30,6 +32,7 @@ impl ClusterSnapshot<'_> {
                 availability,
                 warnings: Vec::new(),
                 needs_no_action: false,
+                is_degraded: true,
             };
         };
         let (mut unavailable, mut silent) = (BTreeSet::new(), BTreeSet::new());
@@ -58,6 +61,12 @@ impl ClusterSnapshot<'_> {
             && refusal.is_none()
             && caveat.is_none()
             && self.elsewhere.is_empty();
+        let is_degraded = self.states().iter().any(|it| it.0.is_degraded())
+            || !self.unconfigured().is_empty()
+            || refusal.is_some()
+            || caveat.is_some()
+            || view.next().is_some()
+            || !view.out().is_empty();
         if let Some(refusal) = refusal.filter(|_| !availability.is_stopped()) {
             availability.summary = refusal;
         }
@@ -66,20 +75,30 @@ impl ClusterSnapshot<'_> {
             availability,
             warnings,
             needs_no_action,
+            is_degraded,
         }
     }
 
-    /// Returns the summary for a member that makes every connect fail.
+    /// Returns the summary if a member or a setting makes every connect fail.
     fn connect_refusal(&self, config: &Config) -> Option<String> {
-        let Decision::Refuse(Refusal::Unusable((name, error))) = self.decision(config) else {
+        let Decision::Refuse(refusal) = self.decision(config) else {
             return None;
         };
-        let why = match error.kind() {
-            NodeErrorKind::Denied => "denies access",
-            _ => "is unsuitable",
+        let why = match refusal {
+            Refusal::Unusable((name, error)) if error.kind() == NodeErrorKind::Denied => {
+                format!("node {name} denies access")
+            }
+            Refusal::Unusable((name, _)) => format!("node {name} is unsuitable"),
+            Refusal::Mismatch(_, differences) => format!(
+                "it has on_mismatch = \"refuse\", and differs from the cluster: {differences}; make the file match the cluster"
+            ),
+            Refusal::Setup(setup) => format!("{}; {}", setup.problem, setup.remedy),
+            Refusal::Topology(error) => error.to_string(),
+            // The states of the nodes or the caveat show the others.
+            _ => return None,
         };
         Some(format!(
-            "no key can be locked by a new process with this configuration: node {name} {why}"
+            "no key can be locked by a new process with this configuration: {why}"
         ))
     }
 

@@ -8,9 +8,12 @@ use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use ringlock::NodeError;
 use ringlock::rebalancer::ViewId;
+use ringlock::unstable::node::redis::inspect::Server;
 use ringlock_proto::membership::view::View;
 
-use super::{Cluster, ClusterSnapshot, Inspection, ServerReport, inspect, read_state};
+use super::{
+    Cluster, ClusterSnapshot, Inspection, ServerReport, inspect, probe_writes, read_state,
+};
 use crate::output::Failure;
 
 /// How often the user's permissions are checked, which takes several commands.
@@ -60,7 +63,7 @@ impl<'a> Monitor<'a> {
         let reports = std::mem::take(&mut self.snapshot.server_reports).into_iter();
         self.snapshot.server_reports = join_all(reports.map(async |mut report| {
             if let Ok(seen) = report.seen {
-                report.seen = seen.refreshed(checks_rights).await;
+                report.seen = seen.refreshed(&report.node.server, checks_rights).await;
             }
             report
         }))
@@ -71,7 +74,8 @@ impl<'a> Monitor<'a> {
         served(&self.snapshot.server_reports) == self.served
     }
 
-    async fn reconnect(&mut self, next: Instant) {
+    /// Tries to reconnect to unreachable servers until `next`. Cancel safe.
+    pub(crate) async fn reconnect(&mut self, next: Instant) {
         for (index, report) in self.snapshot.server_reports.iter().enumerate() {
             if report.seen.is_err() && self.attempted.insert(index) {
                 let server = &report.node.server;
@@ -93,17 +97,12 @@ impl<'a> Monitor<'a> {
     }
 }
 
-impl Inspection<'_> {
+impl<'a> Inspection<'a> {
     /// Polls the server again.
-    async fn refreshed(self, checks_rights: bool) -> Result<Self, NodeError> {
+    async fn refreshed(self, server: &'a Server, checks_rights: bool) -> Result<Self, NodeError> {
         let mut seen = read_state(self.inspector).await?;
-        seen.refusal = seen.inspector.refusal().await?;
-        seen.lock_denial = if checks_rights {
-            seen.inspector.lock_denial().await?
-        } else {
-            self.lock_denial
-        };
-        Ok(seen)
+        seen.lock_denial = self.lock_denial;
+        probe_writes(server, seen, checks_rights).await
     }
 }
 

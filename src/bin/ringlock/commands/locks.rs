@@ -1,5 +1,6 @@
 //! `ringlock locks`: which keys are locked, by which holder, and for how long.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -7,21 +8,23 @@ use std::pin::pin;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use console::Term;
-use ringlock::unstable::node::redis::inspect::{Inspector, MAX_READERS, Scan};
+use ringlock::unstable::node::crowd::MAX_LISTED;
+use ringlock::unstable::node::redis::inspect::{Inspector, Scan};
 use ringlock::unstable::parse_duration;
 use ringlock::{Config, Key, NodeError};
 use ringlock_proto::membership::view::View;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, ClusterSnapshot, State};
+use crate::key_state::{KeyState, subject};
 use crate::key_text::KeyText;
-use crate::locks_view::{EntryCount, LockView, LocksView, Skipped};
-use crate::output::{Exit, Failure, Output, or_dash, printable, span};
-use crate::table::table;
+use crate::lease_row::{Lock, describe, rows};
+use crate::locks_view::{LocksView, Skipped};
+use crate::output::{Exit, Failure, Output, printable, span};
 
-/// List locked keys with their holders and remaining time.
+/// List locked keys with their holders, how long they have been held, and who waits for them.
 ///
 /// Servers keep a key that is not released up to 10% of its TTL longer than shown.
 ///
@@ -31,13 +34,17 @@ use crate::table::table;
 /// exits with 8, or with 4 if a node was skipped.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Only this key.
-    #[arg(long, conflicts_with_all = ["prefix", "limit"])]
+    /// Only this lock, semaphore or election.
+    #[arg(long, conflicts_with_all = ["prefix", "limit", "sort"])]
     key: Option<OsString>,
 
     /// Only keys with this prefix.
     #[arg(long)]
     prefix: Option<OsString>,
+
+    /// Which keys come first. Up to a million are compared.
+    #[arg(long, value_enum, default_value = "key")]
+    sort: Order,
 
     /// At most this many keys.
     #[arg(long, default_value = "1000", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_LIMIT)))]
@@ -49,6 +56,19 @@ pub(crate) struct Options {
     time: Duration,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Order {
+    /// By name.
+    Key,
+    /// The leases that have been held longest.
+    Held,
+    /// The keys with the most waiting processes; keys without any are left out.
+    Waiters,
+}
+
+/// How many keys are compared in an order other than by name.
+const MAX_COMPARED: usize = 1_000_000;
+
 /// The maximum value of `--limit`.
 const MAX_LIMIT: u32 = 100_000;
 
@@ -58,6 +78,8 @@ const SCAN_NOTICE_DELAY: Duration = Duration::from_secs(2);
 #[derive(Serialize)]
 struct Locks {
     locks: Vec<Lock>,
+    /// The requested key, or else the listed keys that have waiters.
+    keys: Vec<KeyState>,
     /// Requested keys that hold data other than a lock.
     no_locks: Vec<NoLock>,
     /// How many scanned entries of all nodes hold data or another client's lock.
@@ -77,39 +99,6 @@ struct NoLock {
     #[serde(flatten)]
     key: KeyText,
     on: String,
-}
-
-/// One lease of one key.
-#[derive(Serialize)]
-pub(crate) struct Lock {
-    #[serde(flatten)]
-    pub(crate) key: KeyText,
-    /// The holder's label, if it has one.
-    pub(crate) holder: Option<String>,
-    /// The holder's note.
-    pub(crate) note: Option<String>,
-    /// Whether another program holds the lock.
-    pub(crate) is_foreign: bool,
-    /// Whether the holding process may be retaining the lock without using it: see `router.retain`.
-    pub(crate) may_be_idle: bool,
-    /// Whether the holder shares the key with other readers.
-    pub(crate) is_shared: bool,
-    /// The remaining TTL; `null` if the lock has no expiry.
-    pub(crate) remaining_ms: Option<u64>,
-    /// The nodes that store the lock.
-    pub(crate) on: Vec<String>,
-    /// The key's replicas according to the view.
-    pub(crate) replicas: Option<Vec<String>>,
-    /// The number of replicas that store the lock.
-    pub(crate) on_replicas: Option<usize>,
-    /// The count per replica set. During a membership change there are two sets, and each needs a
-    /// quorum.
-    pub(crate) votes: Option<Vec<EntryCount>>,
-    /// Whether the lock is stored on a quorum.
-    pub(crate) is_quorum: Option<bool>,
-    /// An upper bound on the fencing tokens granted for the key so far. It is a string, because many JSON
-    /// parsers round such large numbers.
-    pub(crate) fence_at_most_text: Option<String>,
 }
 
 pub(crate) async fn run(
@@ -138,11 +127,10 @@ pub(crate) async fn run(
         }
         None => scan(&mut snapshot, options, output).await,
     };
-    let found = snapshot.find(&keys).await;
-    let locks = describe(&mut snapshot, &found).await;
+    let (locks, states, found) = read(&mut snapshot, &keys, options).await;
     if let (None, Some(key)) = (&incomplete, &found.crowded) {
         incomplete = Some(format!(
-            "incomplete, truncated at {MAX_READERS} readers of {}: there may be more",
+            "incomplete, truncated at {MAX_LISTED} readers of {}: there may be more",
             printable(key.as_bytes())
         ));
     }
@@ -161,6 +149,7 @@ pub(crate) async fn run(
     });
     let locks = Locks {
         locks,
+        keys: states,
         no_locks: no_locks.collect(),
         skipped_entries,
         is_cut_short: incomplete.is_some(),
@@ -168,7 +157,7 @@ pub(crate) async fn run(
         skipped,
         view: snapshot.view.as_ref().map(|view| view.id().to_string()),
     };
-    output.list(&locks, names, human)?;
+    output.list(&locks, names, |it| human(it, options.sort))?;
     if output.is_names() {
         notes(&locks).iter().for_each(|note| output.note(note));
     }
@@ -177,6 +166,51 @@ pub(crate) async fn run(
         (true, true) => Exit::Incomplete.into(),
         (true, false) => ExitCode::SUCCESS,
     })
+}
+
+/// Returns the leases to list, the keys to describe below them, and the entries that were read.
+async fn read(
+    snapshot: &mut ClusterSnapshot<'_>,
+    keys: &[Key],
+    options: &Options,
+) -> (Vec<Lock>, Vec<KeyState>, LocksView) {
+    let limit = options.limit as usize;
+    let (states, found) = match (&options.key, options.sort) {
+        (Some(_), _) => snapshot.look_up(&keys[0]).await,
+        (None, Order::Waiters) => {
+            let awaited = most_awaited(snapshot, keys.to_vec(), limit).await;
+            snapshot.key_states(&awaited).await
+        }
+        (None, order) => {
+            let mut found = snapshot.find(keys).await;
+            if order == Order::Held {
+                found.all.sort_by_cached_key(|it| {
+                    let since = it.entry.holder().since();
+                    (since.is_none(), since)
+                });
+                found.all.truncate(limit);
+            }
+            let subjects = BTreeSet::from_iter(found.all.iter().map(|it| subject(&it.key)));
+            let awaited = most_awaited(snapshot, Vec::from_iter(subjects), limit).await;
+            let (states, _) = snapshot.key_states(&awaited).await;
+            return (describe(snapshot, &found).await, states, found);
+        }
+    };
+    let locks = states.iter().flat_map(|it| it.holders.clone()).collect();
+    (locks, states, found)
+}
+
+/// Returns up to `limit` of the `subjects` that have waiters, those with the most first.
+async fn most_awaited(
+    snapshot: &mut ClusterSnapshot<'_>,
+    subjects: Vec<Key>,
+    limit: usize,
+) -> Vec<Key> {
+    let (queues, _) = snapshot.queues(&subjects).await;
+    let counts = queues.iter().map(Vec::len).zip(subjects);
+    let mut awaited: Vec<_> = counts.filter(|it| it.0 > 0).collect();
+    awaited.sort_by_key(|it| Reverse(it.0));
+    awaited.into_iter().take(limit).map(|it| it.1).collect()
 }
 
 /// Returns whether `key`, or else every key, is served without the node, which is out of service.
@@ -235,29 +269,29 @@ async fn scan(snapshot: &mut ClusterSnapshot<'_>, options: &Options, output: Out
         .prefix
         .as_deref()
         .map_or(&[][..], OsStrExt::as_bytes);
-    let limit = options.limit as usize;
+    let limit = match options.sort {
+        Order::Key => options.limit as usize,
+        Order::Held | Order::Waiters => MAX_COMPARED,
+    };
     let until = Instant::now() + options.time;
     let search = snapshot.query_all(async |server_report| {
         let inspector = &mut server_report.seen.as_mut().ok()?.inspector;
-        let begun = inspector.scan(prefix, limit).await;
+        let begun = match options.sort {
+            Order::Waiters => inspector.scan_queues(prefix, limit).await,
+            Order::Key | Order::Held => inspector.scan(prefix, limit).await,
+        };
         Some(finish(inspector, begun, until).await)
     });
     let scans = with_slow_notice(search, options.time, output).await;
-    if scans
-        .iter()
-        .flatten()
-        .flatten()
-        .any(|it| it.has_denied_keys)
-    {
+    let succeeded = || scans.iter().flatten().flatten();
+    if succeeded().any(|it| it.has_denied_keys) {
         output.note("warning: keys that this user's ACL denies were not checked");
     }
-    let skipped_entries = scans
-        .iter()
-        .flatten()
-        .flatten()
-        .map(|it| it.skipped_entries)
-        .sum();
-    let permits = scan_permits(snapshot, prefix, limit, until).await;
+    let skipped_entries = succeeded().map(|it| it.skipped_entries).sum();
+    let permits = match options.sort {
+        Order::Waiters => Vec::new(),
+        Order::Key | Order::Held => scan_permits(snapshot, prefix, limit, until).await,
+    };
     let (mut keys, mut is_cut, mut is_unfinished) = (BTreeSet::new(), false, false);
     let permits = permits.into_iter().enumerate();
     for (index, scan) in scans.into_iter().enumerate().chain(permits) {
@@ -280,9 +314,10 @@ async fn scan(snapshot: &mut ClusterSnapshot<'_>, options: &Options, output: Out
             span(options.time)
         )),
         (false, true) => {
-            let raise = match options.limit {
-                MAX_LIMIT => "",
-                _ => ", or raise --limit",
+            let raise = if limit < MAX_LIMIT as usize {
+                ", or raise --limit"
+            } else {
+                ""
             };
             Some(format!(
                 "incomplete, truncated at {limit} keys: there are more; filter with --prefix{raise}"
@@ -349,114 +384,9 @@ pub(crate) async fn scan_permits(
     scans.await
 }
 
-/// Converts the scanned locks to their output form.
-pub(crate) async fn describe(snapshot: &mut ClusterSnapshot<'_>, found: &LocksView) -> Vec<Lock> {
-    let held: Vec<Key> = found.all.iter().map(|h| h.key.clone()).collect();
-    let fences = snapshot.fences_at_most(&held).await;
-    let locks = found.all.iter().zip(fences);
-    let locks = locks.map(|(holding, fence)| lock(snapshot, holding, fence));
-    locks.collect()
-}
-
-fn lock(snapshot: &ClusterSnapshot<'_>, holding: &LockView, fence: Option<u64>) -> Lock {
-    let holder = holding.entry.holder();
-    let place = snapshot.place(&holding.key);
-    let voters = place
-        .as_ref()
-        .map(|place| place.voters(|index| holding.on.contains(&index)));
-    let remaining = holding.entry.remaining();
-    // Other programs' locks have no fencing tokens.
-    let fence = fence.filter(|_| !holder.is_foreign());
-    Lock {
-        key: KeyText::new(holding.key.as_bytes()),
-        holder: holder.label().map(Into::into),
-        note: holder.note().map(Into::into),
-        is_foreign: holder.is_foreign(),
-        may_be_idle: holder.may_be_idle(),
-        is_shared: holding.entry.is_shared(),
-        remaining_ms: remaining.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
-        on: holding
-            .on
-            .iter()
-            .map(|&index| snapshot.server_reports[index].name.clone())
-            .collect(),
-        replicas: place.as_ref().map(|place| place.names()),
-        on_replicas: voters.map(|voters| voters.len()),
-        votes: voters
-            .zip(place.as_ref())
-            .map(|(voters, place)| place.votes(voters)),
-        is_quorum: voters
-            .zip(place.as_ref())
-            .map(|(voters, place)| place.placement.has_quorum(voters)),
-        fence_at_most_text: fence.map(|fence| fence.to_string()),
-    }
-}
-
-impl Lock {
-    /// Formats the holder.
-    pub(crate) fn holder_text(&self) -> String {
-        let who = match (&self.holder, self.is_foreign) {
-            (Some(label), _) => printable(label.as_bytes()),
-            (None, true) => "(another program)".into(),
-            (None, false) => "(no label)".into(),
-        };
-        let note = self.note.as_ref();
-        let note = note.map_or(String::new(), |note| {
-            format!(" ({})", printable(note.as_bytes()))
-        });
-        match (self.may_be_idle, self.is_shared) {
-            (true, _) => format!("{who}{note}, may be idle"),
-            (_, true) => format!("{who}{note}, shared"),
-            _ => who + &note,
-        }
-    }
-
-    /// Formats the remaining time.
-    pub(crate) fn remaining_text(&self) -> String {
-        self.remaining_ms.map_or_else(
-            || "forever (no expiry)".into(),
-            |ms| span(Duration::from_millis(ms)),
-        )
-    }
-
-    fn votes(&self) -> String {
-        let one = |votes: &EntryCount| {
-            let verdict = match (votes.of, votes.is_quorum) {
-                (1, _) => "",
-                (_, true) => ": quorum",
-                (_, false) => ": NO quorum",
-            };
-            format!("{} of {}{verdict}", votes.on, votes.of)
-        };
-        match self.votes.as_deref() {
-            Some([votes]) => one(votes),
-            Some([old, new]) => format!("old {}, new {}", one(old), one(new)),
-            _ => "-".into(),
-        }
-    }
-}
-
-/// Formats the leases as a table.
-pub(crate) fn rows(locks: &[Lock]) -> String {
-    let heads = ["key", "holder", "remaining", "on", "replicas", "max fence"];
-    let mut table = table(heads)
-        .optional_columns(&["on", "max fence", "replicas"])
-        .truncated_columns(&["key", "holder"]);
-    for lock in locks {
-        table.add_row([
-            lock.key.to_string(),
-            lock.holder_text(),
-            lock.remaining_text(),
-            lock.on.join(", "),
-            lock.votes(),
-            or_dash(lock.fence_at_most_text.as_ref()),
-        ]);
-    }
-    table.to_string()
-}
-
-fn human(locks: &Locks) -> String {
+fn human(locks: &Locks, order: Order) -> String {
     let table = match (locks.locks.is_empty(), locks.skipped.is_empty()) {
+        (true, _) if order == Order::Waiters => "no held key with waiters was found".into(),
         (true, true) if locks.is_cut_short => "no lock was found".into(),
         (true, true) if !locks.no_locks.is_empty() => "no lock was found".into(),
         (true, true) if locks.skipped_entries > 0 => "no lock of ringlock was found".into(),
@@ -466,6 +396,7 @@ fn human(locks: &Locks) -> String {
     };
     let mut text = notes(locks);
     text.push(table);
+    text.extend(locks.keys.iter().flat_map(KeyState::lines));
     if locks.locks.iter().any(|lock| lock.remaining_ms.is_none()) {
         text.push(
             "a lock without expiry stays until its holder extends or releases it; if its holder is gone: `ringlock release KEY --force`"

@@ -6,16 +6,18 @@ use std::process::ExitCode;
 
 use clap::Args;
 use ringlock::rebalancer::View;
-use ringlock::unstable::node::redis::inspect::{Entry, MAX_READERS};
+use ringlock::unstable::node::crowd::MAX_LISTED;
+use ringlock::unstable::node::redis::inspect::Entry;
 use ringlock::{Config, Key, NodeError};
 use ringlock_proto::lease::Permit;
 use ringlock_proto::node::message::Reply;
 use serde::Serialize;
 
-use super::locks::{self, Lock};
+use super::locks;
 use crate::cluster::{Cluster, ClusterSnapshot, Inspection};
 use crate::connection::connect;
 use crate::key_text::KeyText;
+use crate::lease_row::{self, Lock};
 use crate::locks_view::{LockView, Skipped};
 use crate::output::{Exit, Failure, Output, or_dash, printable};
 use crate::progress::ProgressReporter;
@@ -135,7 +137,7 @@ pub(crate) async fn run(
     let mut found = snapshot.find(std::slice::from_ref(&key)).await;
     let other_holders = retain_holder(&mut found.all, options.holder.as_deref());
     let entries = entries(&snapshot, &found.all);
-    let held = locks::describe(&mut snapshot, &found).await;
+    let held = lease_row::describe(&mut snapshot, &found).await;
     if !options.force && !held.is_empty() {
         return Err(refusal(&key, &held));
     }
@@ -217,7 +219,7 @@ async fn snapshot_at_rest<'c>(
 fn failure(released: &Released, is_free: bool, is_recreated: bool) -> Failure {
     if is_free {
         let message = format!(
-            "{}: {MAX_READERS} readers were released, and there may be more",
+            "{}: {MAX_LISTED} readers were released, and there may be more",
             released.key
         );
         return Failure::new(Exit::Failed, message).next("repeat the command");
@@ -397,7 +399,7 @@ fn human(released: &Released) -> String {
     {
         rows.add_row([node, outcome.as_str(), &or_dash(reason.as_ref())]);
     }
-    let (key, held) = (&released.key, locks::rows(&released.held));
+    let (key, held) = (&released.key, lease_row::rows(&released.held));
     let others = printable(released.other_holders.join(", ").as_bytes());
     match (&released.held[..], &released.other_holders[..]) {
         ([], [])

@@ -11,12 +11,13 @@ use ringlock_proto::escape::shell_quote;
 use ringlock_proto::membership::identity::names_sentinels;
 use serde::Serialize;
 
-use super::locks::{self, Lock, scan_permits};
+use super::locks::scan_permits;
 use crate::change_run::{self, ChangeOptions};
 use crate::cluster::{Cluster, ClusterSnapshot, ServerReport};
 use crate::config_source::ConfigSource;
 use crate::connection::{connect_retrying, may_be_failing_over, refuse_memory};
 use crate::interrupts::Interrupts;
+use crate::lease_row::{self, Lock};
 use crate::locks_view::{LockView, LocksView};
 use crate::output::{Exit, Failure, Output, millis, span};
 use crate::progress::ProgressReporter;
@@ -179,7 +180,7 @@ async fn seal(options: &Options, config: &Config, output: Output) -> Result<Seal
         all,
         ..LocksView::default()
     };
-    let ending = locks::describe(&mut snapshot, &found).await;
+    let ending = lease_row::describe(&mut snapshot, &found).await;
     let (mut lossy, mut needs_replicas) = (Vec::new(), Vec::new());
     for report in &mut snapshot.server_reports {
         if times.budget.is_some() && writes_need_replicas(report) {
@@ -384,7 +385,7 @@ fn human(sealed: &Sealed) -> String {
             "{} locks expire during the restart, if it takes {}:\n{}",
             ending.len(),
             span(sealed.restart_takes),
-            locks::rows(&ending[..ending.len().min(MAX_LISTED)])
+            lease_row::rows(&ending[..ending.len().min(MAX_LISTED)])
         ));
     }
     for Warning { node, reason } in &sealed.unlisted {

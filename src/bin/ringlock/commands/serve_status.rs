@@ -1,6 +1,7 @@
 //! `ringlock serve-status`: serves a live status page.
 
 mod http;
+mod keys;
 mod page;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,8 +12,9 @@ use clap::Args;
 use ringlock::Config;
 use serde::Serialize;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
+use crate::config_source::ConfigSource;
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::overview::{PollOptions, observe};
@@ -20,7 +22,7 @@ use crate::overview::{PollOptions, observe};
 /// The default port: RING on a phone keypad.
 const PORT: u16 = 7464;
 
-/// Serve a live web page with the ring, the nodes, contended keys and membership changes.
+/// Serve a live web page with what `status` says, contended keys, and a search for one key.
 ///
 /// The page is read-only and shows no passwords. It has no authentication: any client that can
 /// connect can read the names of keys, holders and nodes.
@@ -47,6 +49,7 @@ struct Serving {
 pub(crate) async fn run(
     options: Options,
     config: Config,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let mut interrupts = Interrupts::listen()?;
@@ -62,12 +65,14 @@ pub(crate) async fn run(
     }
     let url = format!("http://{}/", listener.local_addr()?);
     output.report(&Serving { url }, |serving| serving.url.clone())?;
-    let (sender, pages) = watch::channel(Arc::new(page::Content::default()));
+    let every = options.pace.every;
+    let (sender, pages) = watch::channel(Arc::new(page::Content::empty(every)));
+    let (lookups, requests) = mpsc::channel(http::MAX_CONNECTIONS);
     let exit = tokio::select! {
-        failure = observe(config, options.pace, |overview| {
-            sender.send_replace(Arc::new(page::Content::from_overview(&overview)));
+        failure = observe(config, source, options.pace, requests, |overview| {
+            sender.send_replace(Arc::new(page::Content::from_overview(overview, every)));
         }) => match failure? {},
-        never = http::serve(listener, pages, options.host.into()) => match never {},
+        never = http::serve(listener, pages, lookups, options.host.into()) => match never {},
         exit = interrupts.recv() => exit,
     };
     Ok(exit.into())

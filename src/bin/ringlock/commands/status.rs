@@ -30,8 +30,7 @@ const MAX_SAMPLE_TIME: Duration = Duration::from_secs(60);
 /// Show the state of each node, and the commands that repair the cluster.
 ///
 /// The command exits with 0 only if every node is serving and stores all renewed leases, no change
-/// is in progress, and the configuration lists the cluster's nodes and asks for no more replicas
-/// than it has.
+/// is in progress, and the configuration lists the cluster's nodes and can connect.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Sample the servers briefly to find nodes with more than their share of the load, and
@@ -204,6 +203,7 @@ pub(crate) async fn run(
     let view = snapshot.view.as_ref().map(|view| view.id());
     let failover = snapshot.view.as_ref().and_then(Failover::from_view);
     let mut advice = snapshot.advice(config);
+    let notes = configuration_notes(config, &snapshot, &advice);
     let steps = [health.warnings, advice.views.clone(), advice.lines()].concat();
     for command in advice.commands_mut() {
         *command = source.qualify(command);
@@ -221,11 +221,7 @@ pub(crate) async fn run(
         epoch_ahead_until: snapshot.epoch_ahead_until(),
         on_data_loss: snapshot.view.as_ref().map(View::on_data_loss),
         knowledge: snapshot.view_state(),
-        is_degraded: nodes.iter().any(|node| node.state.is_degraded())
-            || !unconfigured.is_empty()
-            || shortfall.is_some()
-            || joint.is_some()
-            || failover.as_ref().is_some_and(|it| !it.out.is_empty()),
+        is_degraded: health.is_degraded,
         nodes,
         unconfigured,
         shortfall,
@@ -242,13 +238,32 @@ pub(crate) async fn run(
             let nodes = status.nodes.iter();
             nodes.map(|node| node.node.as_bytes()).collect()
         },
-        |status| source.qualify(&human(status, meaning, &steps)),
+        |status| source.qualify(&human(status, meaning, &notes, &steps)),
     )?;
     Ok(if status.is_degraded {
         Exit::Degraded.into()
     } else {
         ExitCode::SUCCESS
     })
+}
+
+/// Returns how the configuration and the cluster disagree, with the remedies.
+pub(crate) fn configuration_notes(
+    config: &Config,
+    snapshot: &ClusterSnapshot<'_>,
+    advice: &Advice,
+) -> Vec<String> {
+    let less_safe = shortfall(config, snapshot)
+        .map(|it| format!("less safe than configured: {}; {}", it.lacks, it.remedy));
+    let remedy = if advice.possible_members.is_empty() {
+        ": add it"
+    } else {
+        ""
+    };
+    let unconfigured = snapshot.unconfigured().into_iter();
+    let unconfigured = unconfigured
+        .map(|it| format!("node {it} is in the view but not in the configuration{remedy}"));
+    less_safe.into_iter().chain(unconfigured).collect()
 }
 
 fn shortfall(config: &Config, snapshot: &ClusterSnapshot<'_>) -> Option<ShortfallReport> {
@@ -341,7 +356,7 @@ fn rows(nodes: &[Node]) -> Table {
 }
 
 /// Formats the status as text, starting with lock availability.
-fn human(status: &Status, meaning: String, steps: &[String]) -> String {
+fn human(status: &Status, meaning: String, notes: &[String], steps: &[String]) -> String {
     let mut text = meaning;
     if let Some(view) = &status.view {
         let word = if status.joint.is_some() {
@@ -367,14 +382,8 @@ fn human(status: &Status, meaning: String, steps: &[String]) -> String {
             text += &format!("\nnode {} is {}: {reason}", node.node, node.state.as_str());
         }
     }
-    if let Some(ShortfallReport { lacks, remedy }) = &status.shortfall {
-        text += &format!("\nless safe than configured: {lacks}; {remedy}");
-    }
-    for name in &status.unconfigured {
-        text += &format!("\nnode {name} is in the view but not in the configuration");
-        if status.advice.possible_members.is_empty() {
-            text += ": add it";
-        }
+    for note in notes {
+        text += &format!("\n{note}");
     }
     for semaphore in &status.permits {
         text += &format!("\n{}", permits::human(semaphore));

@@ -15,9 +15,10 @@ use ratatui::{DefaultTerminal, Terminal};
 use ringlock::Config;
 use rustix::process::{Signal, kill_current_process_group};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use self::screen::Screen;
+use crate::config_source::ConfigSource;
 use crate::interrupts::Interrupts;
 use crate::output::{Exit, Failure, Output};
 use crate::overview::{Overview, PollOptions, observe};
@@ -37,6 +38,7 @@ type Overviews = watch::Receiver<Option<Overview>>;
 pub(crate) async fn run(
     options: Options,
     config: Config,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
@@ -59,7 +61,7 @@ pub(crate) async fn run(
         }
     };
     let exit = tokio::select! {
-        failure = observe(config, options.pace, |overview| {
+        failure = observe(config, source, options.pace, mpsc::channel(1).1, |overview| {
             sender.send_replace(Some(overview));
         }) => match failure? {},
         exit = shown => exit?,

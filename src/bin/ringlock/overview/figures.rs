@@ -33,6 +33,11 @@ pub(crate) fn milliseconds(value: Option<f64>) -> String {
     }))
 }
 
+/// Formats how long a key has been held or awaited.
+pub(crate) fn age(millis: Option<u64>) -> String {
+    or_dash(millis.map(|_| left(millis)))
+}
+
 /// Formats a remaining time in whole seconds.
 pub(crate) fn left(millis: Option<u64>) -> String {
     match millis {

@@ -180,7 +180,7 @@ impl Lease {
             // The lease has no fencing token left, or too little time (I2).
             return Err(self);
         };
-        self.context.counters.held.increment();
+        self.context.counters.begin_hold(self.kind);
         self.context.counters.reused.increment();
         Ok((self, fence))
     }
@@ -190,6 +190,7 @@ impl Lease {
         Self {
             context: Arc::clone(&self.context),
             view_nodes: Arc::clone(&self.view_nodes),
+            kind: self.kind,
             key: self.key.clone(),
             token: self.token.clone(),
             ttl: self.ttl,

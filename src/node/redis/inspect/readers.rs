@@ -2,17 +2,13 @@
 
 use std::time::Duration;
 
-use crate::node::redis::codec::ask::INTENT;
+use crate::node::crowd::MAX_LISTED;
+use crate::node::redis::codec::readers::{live, time};
 use crate::node::redis::inspect::{Entry, Found, Inspector, MAX_BATCH_KEYS, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
-use crate::node::redis::resp::error_reply::ErrorReply;
-use crate::node::redis::resp::parser::{Replies, Value};
-use crate::proto::lease::{Holder, Key};
+use crate::node::redis::resp::parser::Replies;
+use crate::proto::lease::Key;
 use crate::proto::node::message::NodeError;
-use crate::proto::time::without_slew_margin;
-
-/// The maximum number of readers that are listed per key.
-pub const MAX_READERS: usize = 1000;
 
 impl Inspector<'_> {
     /// Rereads the keys that hold no exclusive lock as sorted sets, and updates `all` with their
@@ -26,7 +22,7 @@ impl Inspector<'_> {
         let others = others.filter(|(_, found)| matches!(found, Found::NoLock));
         let others: Vec<usize> = others.map(|(index, _)| index).collect();
         // Fetch one extra member, which may be a writer's intent.
-        let first = format!("-{}", MAX_READERS + 1);
+        let first = format!("-{}", MAX_LISTED + 1);
         for others in others.chunks(MAX_BATCH_KEYS) {
             let write = |out: &mut Vec<u8>| {
                 command(out, &[b"TIME"]);
@@ -51,59 +47,23 @@ impl Inspector<'_> {
     }
 }
 
-/// Parses a TIME reply into milliseconds.
-pub(super) fn time(values: &mut Replies<'_>) -> Option<u64> {
-    values.list(2)?;
-    let mut number = || {
-        std::str::from_utf8(values.bulk()?)
-            .ok()?
-            .parse::<u64>()
-            .ok()
-    };
-    let (secs, micros) = (number()?, number()?);
-    secs.checked_mul(1000)?.checked_add(micros / 1000)
-}
-
 /// Parses a `ZRANGE … WITHSCORES` reply into the readers that are live at `now`.
 pub(super) fn found(values: &mut Replies<'_>, now: u64) -> Option<Found> {
-    let len = match values.next()? {
-        Value::List(len) => len,
-        Value::Error(line) if ErrorReply::parse(line).is_wrong_type() => {
-            return Some(Found::NoLock);
-        }
-        _ => return None,
-    };
-    let pairs = (0..len / 2).map(|_| Some((values.bulk()?, score(values.bulk()?)?)));
-    let members: Vec<(&[u8], u64)> = pairs.collect::<Option<_>>()?;
-    if members
-        .iter()
-        .any(|(value, _)| Holder::from_stored(value).is_foreign())
-    {
-        return Some(Found::NoLock);
-    }
-    let readers = members
-        .into_iter()
-        .rev()
-        .filter(|&(value, end)| end > now && value != INTENT);
-    let entry = |(value, end): (&[u8], u64)| Entry {
+    let entry = |(value, remaining): (&[u8], Duration)| Entry {
         value: value.to_vec(),
-        remaining: Some(without_slew_margin(Duration::from_millis(end - now))),
+        remaining: Some(remaining),
         is_shared: true,
     };
-    Some(Found::Shared(
-        readers.take(MAX_READERS).map(entry).collect(),
-    ))
-}
-
-/// Parses a score, which is a reader's expiry in milliseconds of the server's clock.
-fn score(text: &[u8]) -> Option<u64> {
-    let end: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    Some(end as u64)
+    let readers = live(values, now)?;
+    Some(readers.map_or(Found::NoLock, |it| {
+        Found::Shared(it.into_iter().map(entry).collect())
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::redis::codec::ask::INTENT;
 
     fn read(replies: &str) -> Option<Found> {
         found(&mut Replies::new(replies.as_bytes()), 1_000)

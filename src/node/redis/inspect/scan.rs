@@ -16,11 +16,11 @@ const SCAN_COUNT: &[u8] = b"1000";
 pub const MAX_SCAN_ROUNDS: usize = 1000;
 
 /// The Redis types of exclusive and shared locks.
-pub(super) const LOCKS: &[u8] = b"string";
+const LOCKS: &[u8] = b"string";
 const READERS: &[u8] = b"zset";
 
 /// No type filter.
-const ANY: &[u8] = b"";
+pub(super) const ANY: &[u8] = b"";
 
 /// The result of a scan of a server.
 #[derive(Clone, Debug)]
@@ -91,6 +91,12 @@ impl Inspector<'_> {
         self.scan_names(pattern, &[LOCKS], max).await
     }
 
+    /// Returns up to `max` keys that start with `prefix` and have a wait queue.
+    pub async fn scan_queues(&mut self, prefix: &[u8], max: usize) -> Result<Scan, NodeError> {
+        let pattern = pattern(&self.server.state("q:"), prefix);
+        self.scan_names(pattern, &[ANY], max).await
+    }
+
     /// Resumes an unfinished scan, with the same limit on SCAN commands.
     ///
     /// # Errors
@@ -114,6 +120,12 @@ impl Inspector<'_> {
             let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
             // Reading a hundred values takes about as long as a round.
             rounds += 1 + usize::from(self.server.may_have_data()) * names.len() / 100;
+            if search
+                .pattern
+                .starts_with(&escaped(&self.server.state("q:")))
+            {
+                keys.extend(names.iter().filter_map(|name| self.server.queued_key(name)));
+            }
             let listed = names.into_iter().filter_map(|name| self.server.key(name));
             keys.extend(
                 self.without_data(listed.collect(), &mut has_denied_keys, &mut skipped_entries)

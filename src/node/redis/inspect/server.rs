@@ -14,7 +14,7 @@ use crate::node::redis::connection::required_commands::explain_hang_up;
 use crate::node::redis::options::{RedisOptions, permit_names};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
-use crate::proto::lease::Key;
+use crate::proto::lease::{Key, Permit};
 use crate::proto::membership::cluster_name::DEFAULT_KEY_PREFIX;
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 
@@ -246,6 +246,15 @@ impl Server {
         }
         let key = name.strip_prefix(self.key_prefix())?;
         Key::new(key).ok().filter(|_| !self.is_state(name))
+    }
+
+    /// Returns the key whose wait queue is `name`.
+    pub(crate) fn queued_key(&self, name: &[u8]) -> Option<Key> {
+        let key = name.strip_prefix(&*self.state("q:"))?;
+        match key.strip_suffix(b"#*") {
+            Some(semaphore) => Some(Key::new(semaphore).ok()?.permit(Permit::Any)),
+            None => Key::new(key).ok(),
+        }
     }
 
     /// Returns true if the Redis key `name` is part of ringlock's internal state.

@@ -106,6 +106,14 @@ impl<'a> Replies<'a> {
         }
     }
 
+    /// Reads a list of strings, with `None` for a nil.
+    pub(crate) fn bulks(&mut self) -> Option<Vec<Option<&'a [u8]>>> {
+        let Value::List(len) = self.next()? else {
+            return None;
+        };
+        Some((0..len).map(|_| self.bulk()).collect())
+    }
+
     /// The next value; `None`: it is incomplete.
     #[inline]
     fn read(&mut self) -> Result<Option<Value<'a>>, Malformed> {

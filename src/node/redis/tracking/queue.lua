@@ -1,26 +1,41 @@
 -- The wait queue of one key. proto/src/node/wait_queue.rs is its specification.
--- KEYS: the queue, the waiter hint
+-- KEYS: the queue, the waiter hint, and the prefix of the keys that hold the waiters' names
 -- ARGV: 'remove', waiter, channel prefix, lock key
---       'join' or 'follow', waiter, earlier ticket or '', the queue's TTL, the hint's TTL
+--       'join' or 'follow', waiter, earlier ticket or '', the queue's TTL, the hint's TTL, its name
+--       'describe', any waiter, the lock's key on the server, how many to list
 --       A caller of permits appends the channel prefix, the key, and the prefix of the permits' names.
--- 'follow' joins only a queue that has waiters. Both return {ticket, waiters ahead, head}, or {}
--- if the queue is not in use.
-local queue, waiter = KEYS[1], ARGV[2]
+-- 'follow' joins only a queue that has waiters. Both return {ticket, waiters ahead, head, the head's
+-- name for a reader}, or {} if the queue is not in use. 'describe' returns {TIME, the readers with
+-- their scores, the waiters, their names}.
+local queue, names, waiter = KEYS[1], KEYS[3], ARGV[2]
+
+if ARGV[1] == 'describe' then
+  local readers = redis.pcall('ZRANGE', ARGV[3], -ARGV[4] - 1, -1, 'WITHSCORES')
+  local ids, named = redis.call('ZRANGE', queue, 0, ARGV[4] - 1), {}
+  for at, id in ipairs(ids) do named[at] = redis.call('GET', names .. id) end
+  return { redis.call('TIME'), readers.err and {} or readers, ids, named }
+end
+
 local ahead = redis.call('ZRANK', queue, waiter)
 local wants_permits = waiter:sub(17, 17) == '2'
+
+local function remove(id)
+  redis.call('ZREM', queue, id)
+  redis.call('DEL', names .. id)
+end
 
 local function weight(id) return tonumber(id:sub(21, 23), 16) or 1 end
 
 -- U8: returns the first waiters for which enough permits are free, and how many are left after all
 -- waiters.
 local function admitted()
-  local names, free, first = {}, 0, {}
+  local permits, free, first = {}, 0, {}
   -- Appending a digit is several times faster than formatting a number.
   local digits = { [0] = '0', '1', '2', '3', '4', '5', '6', '7', '8', '9' }
   for n = 0, tonumber(waiter:sub(24, 26), 16) - 1 do
-    names[n + 1] = (n < 10 and ARGV[#ARGV] or names[(n - n % 10) / 10 + 1]) .. digits[n % 10]
+    permits[n + 1] = (n < 10 and ARGV[#ARGV] or permits[(n - n % 10) / 10 + 1]) .. digits[n % 10]
   end
-  for _, holder in ipairs(redis.call('MGET', unpack(names))) do
+  for _, holder in ipairs(redis.call('MGET', unpack(permits))) do
     if not holder then free = free + 1 end
   end
   for _, id in ipairs(redis.call('ZRANGE', queue, 0, free)) do
@@ -38,12 +53,12 @@ local function wake_head(channels, key)
     if not head then break end
     local are_readers = waiter:sub(17, 17) == '1' and head:sub(17, 17) == '1'
     if redis.call('PUBLISH', channels .. head:sub(1, 16), head .. key) > 0 and not are_readers then break end
-    redis.call('ZREM', queue, head)
+    remove(head)
   end
 end
 
 if ARGV[1] == 'remove' then
-  if ahead then redis.call('ZREM', queue, waiter) end
+  if ahead then remove(waiter) end
   if ahead == 0 then wake_head(ARGV[3], ARGV[4]) end
   if ahead and wants_permits then
     local first = admitted()
@@ -56,7 +71,7 @@ end
 if redis.call('GET', KEYS[2]) == '1' then return {} end
 -- U8: nobody would evict a dead head as long as too few permits are free for it.
 if wants_permits and ahead ~= 0 and weight(redis.call('ZRANGE', queue, 0, 0)[1] or '') > 1 then
-  wake_head(ARGV[6], ARGV[7])
+  wake_head(ARGV[7], ARGV[8])
   ahead = redis.call('ZRANK', queue, waiter)
 end
 local ticket = tonumber(ARGV[3])
@@ -74,6 +89,7 @@ elseif not ticket then
 end
 local head = ahead == 0 and waiter or redis.call('ZRANGE', queue, 0, 0)[1]
 redis.call('PEXPIRE', queue, ARGV[4])
+redis.call('SET', names .. waiter, ARGV[6], 'PX', ARGV[4])
 redis.call('SET', KEYS[2], 'q', 'PX', ARGV[5])
 if wants_permits and ahead > 0 and ahead < #admitted() then ahead = 0 end
-return {ticket, ahead, head}
+return {ticket, ahead, head, waiter:sub(17, 17) == '1' and redis.call('GET', names .. head)}

@@ -8,15 +8,17 @@ use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
+use crate::node::crowd::{Crowd, KeyWaiter, MAX_LISTED};
+use crate::node::redis::codec::readers;
 use crate::node::redis::options::permit_names;
 use crate::node::redis::resp::encoder::{array, bulk, bulk_number, bulk_with_prefix, command};
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply};
 use crate::node::redis::resp::parser::{Replies, Value};
 use crate::node::redis::tracking::hints::WAITER_HINT_TTL;
-use crate::node::wait_queue::{Join, QueueStatus, Waiters};
-use crate::proto::lease::Key;
+use crate::node::wait_queue::{Join, QueueStatus, Registered, Waiters};
+use crate::proto::lease::{Holder, Key};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile};
 use crate::proto::time::Instant;
@@ -49,6 +51,7 @@ pub(super) enum QueueCommand {
     Subscribe,
     Join(Key, WaiterId, Join),
     Remove(Key, WaiterId),
+    Describe(Key, mpsc::Sender<Crowd>),
     /// Keeps the server from tracking the next command's keys. It would remember a deleted
     /// queue until that name is written again, which leaks memory for keys that are used once.
     SkipTracking,
@@ -63,6 +66,8 @@ pub(super) struct Queues {
     process: u64,
     key_prefix: Vec<u8>,
     permit_prefix: Vec<u8>,
+    name_prefix: String,
+    lock_prefix: String,
     channel_prefix: String,
     waiters: Waiters,
     /// The waiter that last joined each key's queue, until it leaves.
@@ -84,11 +89,13 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    pub(super) fn new(namespace: &str) -> Self {
+    pub(super) fn new(namespace: &str, lock_prefix: &str) -> Self {
         Self {
             process: random::unique_id(),
             key_prefix: format!("{namespace}!q:").into(),
             permit_prefix: permit_names(namespace),
+            name_prefix: format!("{namespace}!n:"),
+            lock_prefix: lock_prefix.into(),
             // Below the prefix of recalls, so that one ACL pattern covers both.
             channel_prefix: format!("{namespace}!r:q"),
             waiters: Waiters::default(),
@@ -129,8 +136,13 @@ impl Queues {
     pub(super) fn register(
         &mut self,
         profile: WaiterProfile,
-    ) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
-        self.waiters.add(self.process, profile)
+        label: Option<&str>,
+    ) -> Option<Registered> {
+        self.waiters.add(self.process, profile, label)
+    }
+
+    pub(super) fn writer_ahead(&self, waiter: WaiterId) -> Option<Holder> {
+        self.waiters.writer_ahead(waiter)
     }
 
     pub(super) fn join(&mut self, key: &Key, waiter: WaiterId, join: Join) {
@@ -156,7 +168,7 @@ impl Queues {
         }
     }
 
-    fn send(&mut self, command: QueueCommand) {
+    pub(super) fn send(&mut self, command: QueueCommand) {
         self.set_up();
         self.outbox.extend([QueueCommand::SkipTracking, command]);
     }
@@ -220,7 +232,8 @@ impl Queues {
             let [queue, hint] =
                 [&self.key_prefix, hint_prefix].map(|prefix| [prefix, key.as_bytes()].concat());
             let (hash, id) = (SCRIPT_HASH.as_bytes(), format!("{waiter:0ID_DIGITS$x}"));
-            let start: [&[u8]; 5] = [b"EVALSHA", hash, b"2", &queue, &hint];
+            let names = self.name_prefix.as_bytes();
+            let start: [&[u8]; 6] = [b"EVALSHA", hash, b"3", &queue, &hint, names];
             let mut words = [&start[..], &[verb.as_bytes(), id.as_bytes()], rest].concat();
             let semaphore = WaiterProfile::from_id(*waiter)
                 .permits
@@ -248,11 +261,22 @@ impl Queues {
                     QUEUE_TTL.as_millis().to_string(),
                     WAITER_HINT_TTL.as_millis().to_string(),
                 ];
-                call(key, verb, waiter, &rest.each_ref().map(String::as_bytes));
+                let [ticket, ttl, hint_ttl] = rest.each_ref().map(String::as_bytes);
+                let name = self.waiters.name(*waiter).unwrap_or_default();
+                call(key, verb, waiter, &[ticket, ttl, hint_ttl, name]);
             }
             QueueCommand::Remove(key, waiter) => {
                 let rest = [self.channel_prefix.as_bytes(), key.as_bytes()];
                 call(key, "remove", waiter, &rest);
+            }
+            QueueCommand::Describe(key, _) => {
+                let lock = [self.lock_prefix.as_bytes(), key.as_bytes()].concat();
+                call(
+                    key,
+                    "describe",
+                    &0,
+                    &[&lock, MAX_LISTED.to_string().as_bytes()],
+                );
             }
             QueueCommand::SkipTracking => command(out, &[b"CLIENT", b"CACHING", b"NO"]),
             QueueCommand::Probe(key, _) => {
@@ -281,15 +305,19 @@ impl Queues {
             (request, Some(Value::Error(line))) => {
                 self.on_error(request, &ErrorReply::parse(line), now);
             }
+            (QueueCommand::Describe(_, answer), Some(Value::List(4))) => {
+                // The caller may have left.
+                _ = parse_crowd(reply).map(|crowd| answer.try_send(crowd));
+            }
             (QueueCommand::Join(key, waiter, _), Some(Value::List(0))) => {
                 self.contended.remove(&key);
                 self.waiters.set_status(waiter, QueueStatus::Unused);
             }
-            (QueueCommand::Join(key, waiter, _), Some(Value::List(3))) => {
+            (QueueCommand::Join(key, waiter, _), Some(Value::List(4))) => {
                 self.mark_contended(&key);
                 // If the subscription was denied, nothing could wake the waiter.
                 match parse_position(reply).filter(|_| !self.is_denied(now)) {
-                    Some(position) => self.waiters.set_position(waiter, position),
+                    Some((position, head)) => self.waiters.set_position(waiter, position, head),
                     None => _ = self.waiters.set_status(waiter, QueueStatus::Unavailable),
                 }
             }
@@ -330,17 +358,33 @@ impl Queues {
     }
 }
 
-fn parse_id(text: &[u8]) -> Option<WaiterId> {
+pub(in crate::node::redis) fn parse_id(text: &[u8]) -> Option<WaiterId> {
     let id = WaiterId::from_str_radix(str::from_utf8(text).ok()?, 16).ok()?;
     // Only an id that is written back the same way can be evicted.
     (format!("{id:0ID_DIGITS$x}").as_bytes() == text).then_some(id)
 }
 
 /// Returns `None` if another client has put something else into the sorted set.
-fn parse_position(mut reply: Replies<'_>) -> Option<Position> {
-    Some(Position {
+fn parse_position(mut reply: Replies<'_>) -> Option<(Position, Option<Holder>)> {
+    let position = Position {
         ticket: reply.int()?.try_into().ok()?,
         ahead: reply.int()?.try_into().ok()?,
         head: parse_id(reply.bulk()?)?,
+    };
+    Some((position, reply.bulk().map(Holder::from_stored)))
+}
+
+fn parse_crowd(mut reply: Replies<'_>) -> Option<Crowd> {
+    let now = readers::time(&mut reply)?;
+    let readers = readers::live(&mut reply, now)?.unwrap_or_default();
+    let readers = readers
+        .into_iter()
+        .map(|(token, left)| (Holder::from_stored(token), left));
+    let ids = reply.bulks()?;
+    let names = reply.bulks()?;
+    let waiter = |(id, name): (Option<&[u8]>, _)| Some(KeyWaiter::new(parse_id(id?)?, name));
+    Some(Crowd {
+        readers: readers.collect(),
+        waiters: ids.into_iter().zip(names).filter_map(waiter).collect(),
     })
 }

@@ -5,18 +5,19 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::clock;
+use crate::node::crowd::Crowd;
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::options::{RedisOptions, permit_names};
 use crate::node::redis::tracking::absent_keys::AbsentKeys;
 use crate::node::redis::tracking::hints::{Hints, MarkerCache};
 use crate::node::redis::tracking::queues::{QueueCommand, Queues};
 use crate::node::redis::tracking::recalls::Subscription;
-use crate::node::wait_queue::{Join, QueueStatus, WaitQueues};
+use crate::node::wait_queue::{Join, Registered, WaitQueues};
 use crate::node::{Interest, RecallSink, Watch, WatchEvent, Watchers};
-use crate::proto::lease::{Key, RecallId};
+use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::{NodeError, NodeErrorKind};
 use crate::proto::node::wait_queue::{WaiterId, WaiterProfile};
 use crate::proto::time::Instant;
@@ -108,13 +109,13 @@ pub(super) enum TrackingCommand {
 pub(super) type IsReread = bool;
 
 impl State {
-    fn new(namespace: &str) -> Self {
+    fn new(options: &RedisOptions) -> Self {
         Self {
             unsent: Vec::new(),
             hints: Hints::default(),
             absent: AbsentKeys::default(),
             recalls: Subscription::default(),
-            queues: Queues::new(namespace),
+            queues: Queues::new(&options.namespace, &options.key_prefix),
             is_unreachable: false,
             replaced_at: Instant::default(),
             unavailable_until: Instant::default(),
@@ -173,7 +174,7 @@ impl Tracker {
             recall_prefix: format!("{}!r:", options.namespace).into(),
             connect_timeout: options.connect_timeout,
             watchlist: Arc::default(),
-            state: Mutex::new(State::new(&options.namespace)),
+            state: Mutex::new(State::new(options)),
             changed: Notify::new(),
             origin: ProcessOrigin::current(),
         })
@@ -303,6 +304,16 @@ impl Tracker {
     }
 
     /// Changes the queues, and has the resulting commands sent.
+    /// Asks for the readers and the wait queue of `key`. The channel closes if the server cannot tell.
+    pub(crate) fn crowd(&self, key: &Key) -> Option<mpsc::Receiver<Crowd>> {
+        if self.origin.is_forked_child() || !self.state.lock().can_queue() {
+            return None;
+        }
+        let (sender, answer) = mpsc::channel(1);
+        self.update_queues(|queues| queues.send(QueueCommand::Describe(key.clone(), sender)));
+        Some(answer)
+    }
+
     fn update_queues(&self, update: impl FnOnce(&mut Queues)) {
         // A forked child shares neither the connection nor the places of its parent.
         if !self.origin.is_forked_child() {
@@ -399,13 +410,17 @@ impl Flush for Tracker {
 }
 
 impl WaitQueues for Tracker {
-    fn register(&self, profile: WaiterProfile) -> Option<(WaiterId, watch::Receiver<QueueStatus>)> {
+    fn register(&self, profile: WaiterProfile, label: Option<&str>) -> Option<Registered> {
         let mut state = self.state.lock();
         // Waiters stay with the group's next node until this one has answered again.
         if !state.can_queue() || state.is_unreachable {
             return None;
         }
-        state.queues.register(profile)
+        state.queues.register(profile, label)
+    }
+
+    fn writer_ahead(&self, waiter: WaiterId) -> Option<Holder> {
+        self.state.lock().queues.writer_ahead(waiter)
     }
 
     fn join(&self, key: &Key, waiter: WaiterId, join: Join) {

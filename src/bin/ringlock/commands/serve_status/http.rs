@@ -4,26 +4,31 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream;
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt as _, Full, StreamBody};
-use hyper::body::{Bytes, Frame, Incoming};
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
 use hyper::header::{self, HeaderValue};
 use hyper::http::uri::Authority;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use percent_encoding::percent_decode_str;
+use ringlock::Key;
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
+use super::keys::Search;
 use super::page::Content;
+use crate::overview::{LookedUp, Lookup};
 
-/// The maximum number of concurrent connections; each open page uses one.
-const MAX_CONNECTIONS: usize = 64;
+/// The maximum number of concurrent connections.
+pub(super) const MAX_CONNECTIONS: usize = 64;
 
 /// The timeout for reading request headers, which also limits idle connections.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a search waits for the poller, which may be waiting for a server.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum size of the request headers, in bytes.
 const MAX_HEADER_BYTES: usize = 16 << 10;
@@ -34,7 +39,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The content security policy: resources load only from this server, and no other page may embed
 /// this one.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
-    connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+    connect-src 'self'; img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
 /// The headers of every response.
 const HEADERS: [(header::HeaderName, HeaderValue); 6] = [
@@ -61,11 +66,12 @@ const HEADERS: [(header::HeaderName, HeaderValue); 6] = [
     ),
 ];
 
-type Body = UnsyncBoxBody<Bytes, !>;
+type Body = Full<Bytes>;
 
 /// State shared by all connections.
 struct Site {
     pages: watch::Receiver<Arc<Content>>,
+    lookups: mpsc::Sender<Lookup>,
     /// The names of this server in addition to `localhost`.
     names: Box<[String]>,
 }
@@ -73,9 +79,14 @@ struct Site {
 pub(super) async fn serve(
     listener: TcpListener,
     pages: watch::Receiver<Arc<Content>>,
+    lookups: mpsc::Sender<Lookup>,
     names: Box<[String]>,
 ) -> ! {
-    let site = Arc::new(Site { pages, names });
+    let site = Arc::new(Site {
+        pages,
+        lookups,
+        names,
+    });
     let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -93,8 +104,8 @@ pub(super) async fn serve(
         let site = Arc::clone(&site);
         tokio::spawn(async move {
             let service = service_fn(|request| {
-                let answer = site.answer(&request);
-                async { Ok::<_, !>(answer) }
+                let site = Arc::clone(&site);
+                async move { Ok::<_, !>(site.answer(request).await) }
             });
             let mut connection = http1::Builder::new();
             connection
@@ -111,8 +122,8 @@ pub(super) async fn serve(
 }
 
 impl Site {
-    fn answer(&self, request: &Request<Incoming>) -> Response<Body> {
-        let mut answer = if !self.is_allowed_host(host(request).as_ref()) {
+    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+        let mut answer = if !self.is_allowed_host(host(&request).as_ref()) {
             let text = "host name not allowed: use the server's IP address, or start it with --host NAME\n";
             refuse(StatusCode::MISDIRECTED_REQUEST, text)
         } else if ![Method::GET, Method::HEAD].contains(request.method()) {
@@ -121,7 +132,7 @@ impl Site {
             answer.headers_mut().insert(header::ALLOW, allowed);
             answer
         } else {
-            self.find(request.uri().path())
+            self.find(request.uri()).await
         };
         answer.headers_mut().extend(HEADERS);
         answer
@@ -141,30 +152,46 @@ impl Site {
         })
     }
 
-    fn find(&self, path: &str) -> Response<Body> {
-        let content = || Arc::clone(&self.pages.borrow());
-        match path {
-            "/" => whole("text/html; charset=utf-8", content().page()),
-            "/status.json" => whole("application/json", content().json.clone()),
+    async fn find(&self, uri: &Uri) -> Response<Body> {
+        const HTML: &str = "text/html; charset=utf-8";
+        let (search, ring) = (self.search(uri).await, parameter(uri, "ring"));
+        let content = Arc::clone(&self.pages.borrow());
+        match uri.path() {
+            "/" => whole(HTML, content.page(search.as_ref())),
+            "/main" => whole(HTML, content.main(search.as_ref(), &ring).0),
+            "/status.json" => whole("application/json", content.json.clone()),
             "/page.css" => whole("text/css", include_str!("page.css")),
             "/page.js" => whole("text/javascript", include_str!("page.js")),
-            "/events" => self.events(),
             _ => refuse(StatusCode::NOT_FOUND, "page not found\n"),
         }
     }
 
-    /// Streams the page content, now and after each poll. A slow client skips updates.
-    fn events(&self) -> Response<Body> {
-        let mut pages = self.pages.clone();
-        pages.mark_changed();
-        let events = stream::unfold((pages, None), async |(mut pages, last)| {
-            pages.changed().await.ok()?;
-            let content = Arc::clone(&pages.borrow_and_update());
-            let event = Ok(Frame::data(content.event(last.as_deref())));
-            Some((event, (pages, Some(content))))
+    /// Looks up the key in the query, if there is one.
+    async fn search(&self, uri: &Uri) -> Option<Search> {
+        let name = Some(parameter(uri, "key")).filter(|it| !it.is_empty())?;
+        let look_up = async {
+            let (sender, answer) = oneshot::channel();
+            let key = Key::new(&*name).map_err(|error| error.to_string())?;
+            _ = self.lookups.try_send((key, sender));
+            let answer = tokio::time::timeout(LOOKUP_TIMEOUT, answer).await;
+            answer
+                .ok()
+                .and_then(Result::ok)
+                .ok_or("the servers have not answered yet".to_owned())
+        };
+        let found = look_up.await.unwrap_or_else(|problem| LookedUp {
+            states: Vec::new(),
+            problems: vec![problem],
         });
-        respond("text/event-stream", StreamBody::new(events).boxed_unsync())
+        Some(Search { name, found })
     }
+}
+
+/// Returns the decoded value of a form's field, or nothing.
+fn parameter(uri: &Uri, name: &str) -> Vec<u8> {
+    let mut pairs = uri.query().unwrap_or_default().split('&');
+    let value = pairs.find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+    percent_decode_str(&value.unwrap_or_default().replace('+', " ")).collect()
 }
 
 /// Returns the host that the request is addressed to.
@@ -174,7 +201,7 @@ fn host(request: &Request<Incoming>) -> Option<Authority> {
 }
 
 fn whole(kind: &'static str, content: impl Into<Bytes>) -> Response<Body> {
-    respond(kind, Full::new(content.into()).boxed_unsync())
+    respond(kind, Full::new(content.into()))
 }
 
 fn refuse(status: StatusCode, text: &'static str) -> Response<Body> {

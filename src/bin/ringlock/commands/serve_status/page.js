@@ -1,4 +1,4 @@
-// The server sends the content of the page again after each poll of the nodes.
+// Fetches the content of the page again and again, and says how old it is.
 "use strict";
 
 // Changes only what differs, so that selections and scroll positions stay.
@@ -15,16 +15,47 @@ function patch(old, fresh) {
   [...old.childNodes].forEach((child, index) => patch(child, children[index]));
 }
 
-const events = new EventSource("events");
-events.onmessage = (event) => {
+const main = () => document.querySelector("main");
+const every = Number(main().dataset.every);
+// A poll of the nodes may wait for a server that does not answer.
+const staleAfter = 2 * every + 3000;
+let polledAt = Date.now() - main().dataset.age;
+
+function showAge() {
+  const age = Date.now() - polledAt;
+  const seconds = Math.round(age / 1000);
+  const text = seconds < 120 ? `${seconds} s` : `${Math.round(seconds / 60)} min`;
+  const isStale = age > staleAfter;
+  document.body.className = isStale ? "stale" : "live";
+  document.getElementById("age").textContent = `Read ${text} ago`;
+  const warning = isStale ? "This page is out of date: serve-status is not answering, or is waiting for a server." : "";
+  const banner = document.getElementById("stale");
+  if (banner.textContent !== warning) banner.textContent = warning;
+  document.title = isStale ? "⚠ out of date – ringlock" : main().dataset.title;
+}
+
+async function refresh() {
+  const askedAt = Date.now();
+  const url = `main${location.search || "?"}&ring=${main().dataset.ring}`;
+  const response = await fetch(url, { signal: AbortSignal.timeout(5000) });
   const template = document.createElement("template");
-  template.innerHTML = event.data;
-  // The ring is sent only when it has changed.
+  template.innerHTML = await response.text();
+  // A proxy may answer with a page of its own.
+  const fresh = template.content.querySelector("main[data-ring]");
+  if (!fresh) return;
   const ring = document.getElementById("ring");
-  if (ring) template.content.querySelector("#ring:empty")?.replaceWith(ring.cloneNode(true));
-  patch(document.querySelector("main"), template.content.firstElementChild);
-  document.title = document.querySelector("main").dataset.title;
-  document.body.className = "live";
-};
-// The browser reconnects automatically.
-events.onerror = () => { document.body.className = "lost"; };
+  if (ring) fresh.querySelector("#ring:empty")?.replaceWith(ring.cloneNode(true));
+  polledAt = askedAt - fresh.dataset.age;
+  patch(main(), fresh);
+}
+
+async function follow() {
+  // A failure shows as the age of the data.
+  await refresh().catch(() => {});
+  showAge();
+  setTimeout(follow, Math.min(every, 2000));
+}
+
+follow();
+// A hidden tab fetches rarely, and is judged only then.
+setInterval(() => document.hidden || showAge(), 1000);

@@ -1,55 +1,55 @@
 //! Renders the page. The templates escape all values, because key and holder names come from other
 //! clients.
 
+use std::time::{Duration, Instant};
+
 use hyper::body::Bytes;
 use maud::{DOCTYPE, Markup, html};
+use xxhash_rust::xxh3::xxh3_64;
 
+use super::keys::{self, Search};
 use crate::cluster::State;
 use crate::commands::ring::plot::{CENTER, STROKE, color, outlines};
-use crate::followed_keys::FollowedKey;
 use crate::overview::figures::{count, left, milliseconds, percent};
 use crate::overview::{Change, Node, Overview};
-use crate::table::shortened;
-
-/// The maximum displayed length of a key or holder; a tooltip shows the full text.
-const MAX_NAME_WIDTH: usize = 32;
 
 /// The page and its data at one moment.
 pub(super) struct Content {
-    /// The element `main`.
-    main: Markup,
-    /// Like `main`, but with an empty ring: a ring has thousands of arcs, and changes rarely.
-    /// `page.js` keeps the ring that it has.
-    without_ring: Markup,
+    overview: Option<Overview>,
     ring: Markup,
+    /// A ring has thousands of arcs, and changes rarely. `page.js` keeps the one that it has, and sends its id.
+    ring_id: String,
+    polled_at: Instant,
+    every: Duration,
     pub(super) json: Bytes,
 }
 
-impl Default for Content {
-    fn default() -> Self {
-        let main = html! { main data-title="ringlock" { p { "querying the servers …" } } };
+impl Content {
+    pub(super) fn empty(every: Duration) -> Self {
         Self {
-            without_ring: main.clone(),
-            main,
+            overview: None,
             ring: html! {},
+            ring_id: "none".into(),
+            polled_at: Instant::now(),
+            every,
             json: Bytes::from_static(b"null"),
         }
     }
-}
 
-impl Content {
-    pub(super) fn from_overview(overview: &Overview) -> Self {
-        let ring = ring(overview);
+    pub(super) fn from_overview(overview: Overview, every: Duration) -> Self {
+        let ring = ring(&overview);
         Self {
-            main: main(overview, &ring),
-            without_ring: main(overview, &html! { svg #ring {} }),
+            ring_id: xxh3_64(ring.0.as_bytes()).to_string(),
             ring,
             // Serializing these fields cannot fail.
-            json: serde_json::to_vec(overview).unwrap_or_default().into(),
+            json: serde_json::to_vec(&overview).unwrap_or_default().into(),
+            overview: Some(overview),
+            ..Self::empty(every)
         }
     }
 
-    pub(super) fn page(&self) -> String {
+    pub(super) fn page(&self, search: Option<&Search>) -> String {
+        let name = search.map(|it| String::from_utf8_lossy(&it.name));
         let page = html! {
             (DOCTYPE)
             html lang="en" {
@@ -63,54 +63,75 @@ impl Content {
                     script src="page.js" defer {}
                 }
                 body {
-                    p.warning role="status" { "Connection lost: showing the last state received." }
-                    (self.main)
+                    p #stale role="alert" {}
+                    header {
+                        h1 { a href="." { "ringlock" } }
+                        form role="search" {
+                            input type="search" name="key" value=[name] aria-label="key" placeholder="lock, semaphore or election" autocapitalize="none" spellcheck="false";
+                            button { "Look up" }
+                        }
+                        p #age.note {}
+                    }
+                    (self.main(search, b""))
                 }
             }
         };
         page.into()
     }
 
-    /// Encodes the content as a server-sent event, one field per line, for a client that already
-    /// has `last`.
-    pub(super) fn event(&self, last: Option<&Self>) -> Bytes {
-        let has_ring = last.is_some_and(|last| last.ring.0 == self.ring.0);
-        let main = if has_ring {
-            &self.without_ring
-        } else {
-            &self.main
+    /// Renders the element `main` for a client that has the ring with this id.
+    pub(super) fn main(&self, search: Option<&Search>, known_ring: &[u8]) -> Markup {
+        let title = match &self.overview {
+            Some(overview) if overview.is_degraded => format!("⚠ {} – ringlock", overview.summary),
+            _ => "ringlock".into(),
         };
-        let lines = main.0.lines().map(|line| format!("data: {line}\n"));
-        (lines.collect::<String>() + "\n").into()
+        let age = self.polled_at.elapsed().as_millis();
+        html! {
+            main data-title=(title) data-ring=(self.ring_id) data-age=(age) data-every=(self.every.as_millis()) {
+                @if let Some(overview) = &self.overview {
+                    (verdict(overview))
+                    div { @if let Some(search) = search { (keys::search_result(search)) } }
+                    div { @if let Some(change) = &overview.change { (change_section(change)) } }
+                    section.ring {
+                        @if known_ring == self.ring_id.as_bytes() && !self.ring.0.is_empty() { svg #ring {} } @else { (self.ring) }
+                        dl { @for (name, figure) in overview.totals() {
+                            div { dt { (name) } dd { (figure) } }
+                        } }
+                    }
+                    section {
+                        (nodes_table(overview))
+                        p.note { (overview.view_summary()) }
+                    }
+                    section { (keys::sample(overview)) }
+                } @else {
+                    p { "querying the servers …" }
+                }
+            }
+        }
     }
 }
 
-fn main(overview: &Overview, ring: &Markup) -> Markup {
-    let (healthy, summary) = (overview.is_healthy(), &overview.summary);
-    let title = if healthy {
-        "ringlock".into()
-    } else {
-        format!("⚠ {summary} – ringlock")
+/// Renders what `status` says above and below its table.
+fn verdict(overview: &Overview) -> Markup {
+    let are_all_serving = overview
+        .nodes
+        .iter()
+        .all(|node| node.state.serves() || node.state == State::Pending);
+    let class = match overview.is_degraded {
+        false => "well",
+        true if are_all_serving && overview.change.is_some() => "waits",
+        true => "bad",
     };
     html! {
-        main data-title=(title) {
-            header {
-                h1 { "ringlock" }
-                p.well[healthy].bad[!healthy] { (summary) }
-            }
+        div #verdict {
+            p #summary class=(class) { (overview.summary) }
             @for warning in &overview.warnings { p.waits { (warning) } }
-            @if let Some(change) = &overview.change { (change_section(change)) }
-            section.ring {
-                (ring)
-                dl { @for (name, figure) in overview.totals() {
-                    div { dt { (name) } dd { (figure) } }
+            @for line in &overview.advice {
+                // Commands are in backticks.
+                p { @for (index, part) in line.split('`').enumerate() {
+                    @if index % 2 == 1 { code { (part) } } @else { (part) }
                 } }
             }
-            section {
-                (nodes_table(overview))
-                p.note { (overview.view_summary()) }
-            }
-            section { (keys_table(overview)) }
         }
     }
 }
@@ -182,12 +203,12 @@ fn nodes_table(overview: &Overview) -> Markup {
                 th { "state" }
                 th.number { "attempts/s" }
                 th.number { "share" }
-                th.number.minor { "ring share" }
+                th.number { "ring share" }
                 th.number { "expiring keys" }
-                th.number.minor { "awaited" }
-                th.number.minor { "round trip" }
-                th.number.minor { "commands/s" }
-                th.number.minor { "cpu" }
+                th.number { "awaited" }
+                th.number { "round trip" }
+                th.number { "commands/s" }
+                th.number { "cpu" }
             } }
             tbody { @for node in &overview.nodes {
                 tr.out[!node.state.serves()].down[class(node.state) == "bad"] {
@@ -198,54 +219,22 @@ fn nodes_table(overview: &Overview) -> Markup {
                         (node.load.node)
                     }
                     td.state { span class=(class(node.state)) { (node.state.as_str()) } }
-                    td.number { (count(node.load.attempts_per_second)) }
-                    td.number {
+                    td.number data-head="attempts/s" { (count(node.load.attempts_per_second)) }
+                    td.number data-head="share" {
                         @if node.load.is_hot { span.bad { "hot" } " " }
                         (percent(node.load.share))
                     }
-                    td.number.minor { (percent(node.ring_share)) }
-                    td.number { (count(node.locks.map(|n| n as f64))) }
-                    td.number.minor { (count(node.watched_keys.map(|n| n as f64))) }
-                    td.number.minor { (milliseconds(node.round_trip_ms)) }
-                    td.number.minor { (count(node.load.commands_per_second)) }
-                    td.number.minor { (percent(node.load.cpu)) }
+                    td.number data-head="ring share" { (percent(node.ring_share)) }
+                    td.number data-head="expiring keys" { (count(node.expiring_keys.map(|n| n as f64))) }
+                    td.number data-head="awaited" { (count(node.watched_keys.map(|n| n as f64))) }
+                    td.number data-head="round trip" { (milliseconds(node.round_trip_ms)) }
+                    td.number data-head="commands/s" { (count(node.load.commands_per_second)) }
+                    td.number data-head="cpu" { (percent(node.load.cpu)) }
                 }
                 @if let Some(reason) = &node.reason {
                     tr.reason { td colspan="10" { (reason) } }
                 }
             } }
-        }
-    }
-}
-
-fn keys_table(overview: &Overview) -> Markup {
-    let row = |key: &FollowedKey| {
-        html! {
-            tr {
-                th scope="row" title=(key.key) { (shortened(&key.key.to_string(), MAX_NAME_WIDTH)) }
-                td.number { (key.changes) }
-                td.number { (left(key.remaining_ms)) }
-                td title=(key.holder()) { (shortened(key.holder(), MAX_NAME_WIDTH)) }
-                td.minor { (key.nodes.join(", ")) }
-            }
-        }
-    };
-    html! {
-        h2 { "Keys" }
-        @if overview.keys.is_empty() {
-            p { "No lock was found." }
-        } @else {
-            table {
-                thead { tr {
-                    th { "key" }
-                    th.number { "changes" }
-                    th.number { "left" }
-                    th { "holder" }
-                    th.minor { "on" }
-                } }
-                tbody { @for key in &overview.keys { (row(key)) } }
-            }
-            p.note { "A sample of the locked keys; holder changes within the last 32 polls." }
         }
     }
 }

@@ -13,6 +13,7 @@ use serde::Serialize;
 use crate::cluster::ClusterSnapshot;
 use crate::followed_keys::{FollowedKey, FollowedKeys};
 use crate::output::{or_dash, span};
+use crate::overview::figures::age;
 use crate::table::table;
 
 /// The polling interval and the maximum number of polls.
@@ -33,11 +34,13 @@ pub(super) struct Hot {
     looked_for_ms: u64,
     looks: u32,
     nodes: Vec<Node>,
-    /// Keys that changed holders, the most frequent first; then keys that were held at every poll.
+    /// Keys with waiters, then keys that changed holders, then keys that were held at every poll.
     keys: Vec<FollowedKey>,
     /// The number of tracked keys. They are a sample: short leases are seen only by chance, and the
     /// sample size is limited.
     sampled_keys: usize,
+    /// Why the keys of some nodes could not be read.
+    problems: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -109,6 +112,7 @@ pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) 
         nodes: nodes(&names, view.as_ref(), &pulse_pairs),
         sampled_keys: keys.total,
         keys: hottest(&keys, looks),
+        problems: keys.problems,
     }
 }
 
@@ -125,10 +129,10 @@ pub(crate) async fn read_counters(
     pulse_pairs.await
 }
 
-/// Returns the keys that changed holders or were locked at every poll.
+/// Returns the keys that have waiters, changed holders or were locked at every poll.
 fn hottest(followed: &FollowedKeys, looks: u32) -> Vec<FollowedKey> {
     let mut keys = followed.reports();
-    keys.retain(|key| key.changes > 0 || key.seen == looks);
+    keys.retain(|key| !key.state.waiting.is_empty() || key.changes > 0 || key.seen == looks);
     keys.truncate(MAX_REPORTED_KEYS);
     keys
 }
@@ -290,17 +294,35 @@ pub(super) fn human(hot: &Hot) -> String {
         ]);
     }
     let time = span(Duration::from_millis(hot.looked_for_ms));
-    let mut text = format!("\n\nobserved for {time}, {} polls\n{rows}", hot.looks);
+    format!(
+        "\n\nobserved for {time}, {} polls\n{rows}{}",
+        hot.looks,
+        human_keys(hot)
+    )
+}
+
+fn human_keys(hot: &Hot) -> String {
+    let mut text = String::new();
     if hot.keys.is_empty() {
         text += "\nno sampled key changed holders or was held the whole time";
     } else {
-        let heads = ["key", "holder changes", "seen held", "holders", "on"];
+        let heads = [
+            "key",
+            "waiting",
+            "held",
+            "holder changes",
+            "seen held",
+            "holders",
+            "on",
+        ];
         let mut rows = table(heads)
             .optional_columns(&["on", "seen held"])
             .truncated_columns(&["key", "holders"]);
         for key in &hot.keys {
             rows.add_row([
                 key.key.to_string(),
+                key.state.waiting.len().to_string(),
+                age(key.state.held_ms()),
                 key.changes.to_string(),
                 format!("{} of {}", key.seen, hot.looks),
                 key.holders.join(", "),
@@ -308,6 +330,13 @@ pub(super) fn human(hot: &Hot) -> String {
             ]);
         }
         text += &format!("\n{rows}");
+    }
+    let awaited = hot.keys.iter().filter(|it| !it.state.waiting.is_empty());
+    for line in awaited.flat_map(|it| it.state.lines()) {
+        text += &format!("\n{line}");
+    }
+    for problem in &hot.problems {
+        text += &format!("\nsome keys could not be read: {problem}");
     }
     text + &format!(
         "\nsampled {} locked keys; a router reports its own contended keys with hot_keys()",

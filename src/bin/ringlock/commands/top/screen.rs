@@ -11,7 +11,7 @@ use ratatui::widgets::{Cell, LineGauge, Paragraph, Row, Table};
 
 use crate::cluster::State;
 use crate::followed_keys::FollowedKey;
-use crate::overview::figures::{count, left, milliseconds, percent};
+use crate::overview::figures::{age, count, left, milliseconds, percent};
 use crate::overview::{Change, Node, Overview};
 use crate::table::{shortened, wrap};
 
@@ -83,7 +83,9 @@ const NODES: [Column<Node>; 10] = [
         let is_hot = if node.load.is_hot { " HOT" } else { "" };
         percent(node.load.share) + is_hot
     }),
-    number("EXPIRING", 8, |node| count(node.locks.map(|n| n as f64))),
+    number("EXPIRING", 8, |node| {
+        count(node.expiring_keys.map(|n| n as f64))
+    }),
     number("AWAITED", 8, |node| {
         count(node.watched_keys.map(|n| n as f64))
     }),
@@ -95,12 +97,17 @@ const NODES: [Column<Node>; 10] = [
     }),
 ];
 
-const KEYS: [Column<FollowedKey>; 5] = [
+const KEYS: [Column<FollowedKey>; 8] = [
     // This column takes the remaining width.
     column("KEY", 20, |key| key.key.to_string()),
+    number("WAITING", 7, |key| key.state.waiting.len().to_string()),
+    number("HELD", 7, |key| age(key.state.held_ms())),
+    column("HOLDER", 20, |key| key.state.holder_text()),
     number("CHANGES", 7, |key| key.changes.to_string()),
     number("LEFT", 7, |key| left(key.remaining_ms)),
-    column("HOLDER", 20, |key| key.holder().into()),
+    column("FIRST WAITER", 44, |key| {
+        key.state.waiter_texts().next().unwrap_or_default()
+    }),
     column("ON", 12, |key| key.nodes.join(",")),
 ];
 
@@ -218,7 +225,7 @@ impl Screen {
             Order::Name => {}
             Order::State => sorted.sort_by_key(|node| node.state == State::Serving),
             Order::Attempts => sorted.sort_by(|a, b| attempts(b).total_cmp(&attempts(a))),
-            Order::Locks => sorted.sort_by_key(|node| Reverse(node.locks)),
+            Order::Locks => sorted.sort_by_key(|node| Reverse(node.expiring_keys)),
         }
         // Names can be long: an unnamed node uses its address.
         let longest = nodes.iter().map(|node| node.load.node.chars().count());
@@ -272,7 +279,7 @@ fn styled(text: &str, style: Style, width: u16) -> Vec<Line<'static>> {
 
 /// Renders lock availability, the totals and the view.
 fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
-    let color = if overview.is_healthy() {
+    let color = if !overview.is_degraded {
         Color::Green
     } else {
         Color::Red
@@ -283,6 +290,7 @@ fn summary(overview: &Overview, width: u16) -> Vec<Line<'static>> {
     [
         styled(&overview.summary, Style::new().bold().fg(color), width),
         styled(&overview.warnings.join("\n"), Style::new().yellow(), width),
+        styled(&overview.advice.join("\n"), Style::new(), width),
         styled(&totals.join(", "), Style::new(), width),
         styled(&overview.view_summary(), Style::new().dim(), width),
     ]
@@ -341,7 +349,11 @@ fn reasons(overview: &Overview, width: u16) -> Vec<Line<'static>> {
 
 fn draw_keys(frame: &mut Frame<'_>, area: Rect, overview: &Overview) {
     if overview.keys.is_empty() {
-        frame.render_widget("no lock was found".dim(), area);
+        let problem = overview.key_problems.first();
+        let text = problem.map_or("no lock was found".into(), |it| {
+            format!("keys could not be read: {it}")
+        });
+        frame.render_widget(text.dim(), area);
         return;
     }
     let shown = fitting(&KEYS, area.width);
@@ -349,8 +361,8 @@ fn draw_keys(frame: &mut Frame<'_>, area: Rect, overview: &Overview) {
     let first = area.width.saturating_sub(others.sum());
     let rows = overview.keys.iter().map(|key| {
         let row = row(shown, first, key);
-        match key.changes {
-            0 => row,
+        match (key.changes, key.state.waiting.len()) {
+            (0, 0) => row,
             _ => row.bold(),
         }
     });
@@ -402,7 +414,9 @@ mod tests {
     use super::*;
     use crate::cluster::ViewState;
     use crate::commands::status::{Joint, hot};
+    use crate::key_state::KeyState;
     use crate::key_text::KeyText;
+    use crate::lease_row::Lock;
 
     fn node(name: &str, state: State, attempts: Option<f64>) -> Node {
         let mut load = hot::Node::unobserved(name);
@@ -414,7 +428,7 @@ mod tests {
             state,
             reason: attempts.is_none().then(|| "it does not answer".into()),
             round_trip_ms: attempts.map(|_| 0.214),
-            locks: attempts.map(|_| 12_000),
+            expiring_keys: attempts.map(|_| 12_000),
             watched_keys: attempts.map(|_| 3),
             ring_share: Some(1.0 / 3.0),
             load,
@@ -429,7 +443,14 @@ mod tests {
             remaining_ms: Some(29_400),
             changes,
             nodes: vec!["b".into()],
-            is_locked: true,
+            state: KeyState {
+                holders: vec![Lock {
+                    holder: Some("web-1:4242".into()),
+                    held_ms: Some(63_000),
+                    ..Lock::default()
+                }],
+                ..KeyState::default()
+            },
         }
     }
 
@@ -447,7 +468,11 @@ mod tests {
         };
         let overview = Overview {
             summary: "33.3 % of the keys cannot be locked: 1 of 3 nodes is unavailable".into(),
+            time: String::new(),
+            is_degraded: true,
             warnings: Vec::new(),
+            advice: Vec::new(),
+            key_problems: Vec::new(),
             view: Some("2:0123456789abcdef0123456789abcdef".into()),
             knowledge: ViewState::Served,
             nodes: vec![
@@ -489,9 +514,9 @@ b          serving          1.20k  80 % HOT    12.0k        3    0.21 ms   33 %
 c          unreachable          -         -        -        -          -   33 %
 c: it does not answer
 
-KEY                            CHANGES    LEFT HOLDER               ON
-orders/42                            9     29s web-1:4242           b
-orders/7                             0     29s web-1:4242           b
+KEY                         WAITING    HELD HOLDER               CHANGES    LEFT
+orders/42                         0    1m3s web-1:4242                 9     29s
+orders/7                          0    1m3s web-1:4242                 0     29s
 
 
 

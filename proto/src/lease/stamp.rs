@@ -1,0 +1,39 @@
+//! The time in a token (O7), which tells how long its holder has had the key. It is only for display.
+//!
+//! The 128 bits are a mark of 24, the seconds since the Unix epoch in 32, and 72 random bits. A token
+//! without the mark is all random.
+
+const MARK: u128 = 0x72_6c_6b;
+const RANDOM_BITS: u32 = 72;
+
+/// Returns the bits of a token that is created at `unix_seconds`.
+#[inline]
+pub fn stamped(random: u128, unix_seconds: u32) -> u128 {
+    (MARK << u32::BITS | u128::from(unix_seconds)) << RANDOM_BITS
+        | random & ((1 << RANDOM_BITS) - 1)
+}
+
+/// Returns the time in the hex `digits` of a token.
+pub(super) fn unix_seconds(digits: &[u8]) -> Option<u32> {
+    let stamp = u128::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()? >> RANDOM_BITS;
+    (stamp >> u32::BITS == MARK).then_some(stamp as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::lease::Token;
+
+    #[test]
+    fn only_a_stamped_token_has_a_time() {
+        let since = |bits| Token::new(bits, Some("web-1:7".into())).holder().since();
+        for random in [0, 1 << 71, u128::MAX] {
+            let expected = Duration::from_secs(1_800_000_000);
+            assert_eq!(since(stamped(random, 1_800_000_000)), Some(expected));
+            assert_eq!(since(random), None);
+        }
+        assert_ne!(stamped(1 << 71, 7), stamped(0, 7));
+    }
+}

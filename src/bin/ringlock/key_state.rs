@@ -1,0 +1,227 @@
+//! The one description of a key that `locks`, `status --hot`, `top` and the status page show.
+
+use ringlock::{Key, KeyWaiter};
+use ringlock_proto::lease::Permit;
+use serde::Serialize;
+
+use crate::cluster::ClusterSnapshot;
+use crate::key_text::KeyText;
+use crate::lease_row::{self, Lock};
+use crate::locks_view::LocksView;
+use crate::output::millis;
+use crate::overview::figures::age;
+
+/// How many waiters of a key get a line of text.
+const MAX_SHOWN_WAITERS: usize = 10;
+
+/// A lock or a semaphore at one moment.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct KeyState {
+    #[serde(flatten)]
+    pub(crate) key: KeyText,
+    /// The key's replicas according to the view.
+    pub(crate) nodes: Vec<String>,
+    /// The holder, the readers, or the holders of the permits.
+    pub(crate) holders: Vec<Lock>,
+    /// The limit of a semaphore; `null` for a lock.
+    pub(crate) permits: Option<u16>,
+    /// The processes in the wait queue, in their order.
+    pub(crate) waiting: Vec<Waiter>,
+    /// Why `waiting` may be incomplete.
+    pub(crate) queue_error: Option<String>,
+}
+
+/// See [`KeyWaiter`].
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Waiter {
+    pub(crate) label: Option<String>,
+    pub(crate) waited_ms: Option<u64>,
+    pub(crate) is_reader: bool,
+    pub(crate) permits: Option<u16>,
+}
+
+/// Returns the key that has the wait queue of `key`: itself, or for a permit its semaphore.
+pub(crate) fn subject(key: &Key) -> Key {
+    match key.as_permit() {
+        Some(_) => key.permit(Permit::Any),
+        None => key.clone(),
+    }
+}
+
+impl ClusterSnapshot<'_> {
+    /// Describes the lock `name`, the semaphore of that name, or both if both are in use.
+    pub(crate) async fn look_up(&mut self, name: &Key) -> (Vec<KeyState>, LocksView) {
+        let mut subjects = vec![name.clone()];
+        subjects.extend(self.permit_limit(name).map(|_| name.permit(Permit::Any)));
+        let (mut states, found) = self.key_states(&subjects).await;
+        if states.len() > 1 && states[0].is_unused() {
+            states.remove(0);
+        } else if states.len() > 1 && states[1].is_unused() {
+            states.pop();
+        }
+        (states, found)
+    }
+
+    /// Describes each [`subject`], in the same order. Also returns their entries.
+    pub(crate) async fn key_states(&mut self, subjects: &[Key]) -> (Vec<KeyState>, LocksView) {
+        self.key_states_with(subjects, subjects).await
+    }
+
+    /// Like [`Self::key_states`], but reads only the queues of the `awaited` subjects, which are in the same order.
+    pub(crate) async fn key_states_with(
+        &mut self,
+        subjects: &[Key],
+        awaited: &[Key],
+    ) -> (Vec<KeyState>, LocksView) {
+        let limits: Vec<_> = subjects
+            .iter()
+            .map(|it| it.as_permit().map(|_| self.permit_limit(it).unwrap_or(0)))
+            .collect();
+        let keys = subjects
+            .iter()
+            .zip(&limits)
+            .flat_map(|(key, limit)| match limit {
+                Some(limit) => (0..*limit)
+                    .map(|it| key.permit(Permit::Number(it)))
+                    .collect(),
+                None => vec![key.clone()],
+            });
+        let found = self.find(&keys.collect::<Vec<_>>()).await;
+        let leases = lease_row::describe(self, &found).await;
+        let mut leases = found.all.iter().zip(leases).peekable();
+        let (queues, queue_error) = self.queues(awaited).await;
+        let mut queues = awaited.iter().zip(queues).peekable();
+        let states = subjects.iter().zip(limits).map(|(key, permits)| {
+            let queue = queues
+                .next_if(|it| it.0 == key)
+                .map(|it| it.1)
+                .unwrap_or_default();
+            let own = std::iter::from_fn(|| leases.next_if(|it| subject(&it.0.key) == *key));
+            KeyState {
+                key: KeyText::new(key.route()),
+                nodes: self.place(key).map(|it| it.names()).unwrap_or_default(),
+                holders: own.map(|it| it.1).collect(),
+                permits,
+                waiting: queue.into_iter().map(Waiter::from).collect(),
+                queue_error: queue_error.clone(),
+            }
+        });
+        (states.collect(), found)
+    }
+
+    /// Returns the wait queue of each [`subject`], and the first error of a node.
+    pub(crate) async fn queues(
+        &mut self,
+        subjects: &[Key],
+    ) -> (Vec<Vec<KeyWaiter>>, Option<String>) {
+        let answers = self.query_all(async |report| {
+            let queues = report.seen.as_mut().ok()?.inspector.waiters(subjects).await;
+            Some(queues.map_err(|error| format!("node {}: {error:#}", report.name)))
+        });
+        let (mut all, mut failure) = (vec![Vec::new(); subjects.len()], None);
+        for answer in answers.await.into_iter().flatten() {
+            match answer {
+                Ok(queues) => all
+                    .iter_mut()
+                    .zip(queues)
+                    .for_each(|(all, own)| all.extend(own)),
+                Err(error) => _ = failure.get_or_insert(error),
+            }
+        }
+        (all, failure)
+    }
+
+    pub(crate) fn permit_limit(&self, key: &Key) -> Option<u16> {
+        self.view.as_ref()?.permits(key)
+    }
+}
+
+impl From<KeyWaiter> for Waiter {
+    fn from(waiter: KeyWaiter) -> Self {
+        Self {
+            label: waiter.label,
+            waited_ms: waiter.waited.map(millis),
+            is_reader: waiter.is_reader,
+            permits: waiter.permits,
+        }
+    }
+}
+
+impl KeyState {
+    pub(crate) fn is_unused(&self) -> bool {
+        self.holders.is_empty() && self.waiting.is_empty()
+    }
+
+    /// Returns the longest time for which a holder has had the key.
+    pub(crate) fn held_ms(&self) -> Option<u64> {
+        self.holders.iter().filter_map(|it| it.held_ms).max()
+    }
+
+    /// Names the holder, or else says how many there are and names the oldest.
+    pub(crate) fn holder_text(&self) -> String {
+        let Some(oldest) = self.holders.iter().max_by_key(|it| it.held_ms) else {
+            return "-".into();
+        };
+        match self.holders.len() {
+            1 => oldest.holder_text(),
+            count => format!("{} and {} more", oldest.holder_text(), count - 1),
+        }
+    }
+
+    /// Describes each waiter.
+    pub(crate) fn waiter_texts(&self) -> impl Iterator<Item = String> {
+        let has_readers = self.holders.iter().any(|it| it.is_shared);
+        self.waiting.iter().map(move |waiter| {
+            let wants = match waiter.permits {
+                Some(1) => "for a permit".into(),
+                Some(permits) => format!("for {permits} permits"),
+                None if waiter.is_reader => "to read".into(),
+                None if has_readers => "to write".into(),
+                None => "for the lock".into(),
+            };
+            let label = waiter
+                .label
+                .as_deref()
+                .unwrap_or("a process without a label");
+            match waiter.waited_ms {
+                Some(_) => format!("{label} has waited {} {wants}", age(waiter.waited_ms)),
+                None => format!("{label} waits {wants}"),
+            }
+        })
+    }
+
+    /// Says what a list of the holders does not: the permits in use, and who waits.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let (key, mut lines) = (&self.key, Vec::new());
+        let held = || self.holders.iter().filter(|it| it.is_quorum != Some(false));
+        if let Some(permits) = self.permits {
+            lines.push(format!(
+                "permits of {key}: {} of {permits} in use",
+                held().count()
+            ));
+        }
+        match self.waiting.len() {
+            0 => {}
+            1 => lines.push(format!("1 process waits for {key}:")),
+            count => lines.push(format!("{count} processes wait for {key}:")),
+        }
+        lines.extend(
+            self.waiter_texts()
+                .take(MAX_SHOWN_WAITERS)
+                .map(|it| format!("  {it}")),
+        );
+        if let Some(rest @ 1..) = self.waiting.len().checked_sub(MAX_SHOWN_WAITERS) {
+            lines.push(format!("  and {rest} more"));
+        }
+        let has_writer = self.waiting.iter().any(|it| !it.is_reader);
+        if has_writer && held().any(|it| it.is_shared) {
+            lines.push("new readers wait too, until the writer has had the key".into());
+        }
+        lines.extend(
+            self.queue_error
+                .iter()
+                .map(|it| format!("the wait queue could not be read: {it}")),
+        );
+        lines
+    }
+}
