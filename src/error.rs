@@ -15,7 +15,7 @@ pub(crate) use crate::error::node_cause::Causes;
 pub use crate::error::node_cause::{Cause, KeptOut, NodeCause};
 pub(crate) use crate::error::phrases::whole_millis;
 use crate::error::phrases::{
-    AttemptSummary, FirstExpiry, HolderName, Needed, Reached, RemainingTime, WaitersAhead,
+    Age, AttemptSummary, FirstExpiry, HolderName, Needed, Reached, RemainingTime, WaitersAhead,
 };
 #[doc(inline)]
 pub use crate::proto::lease::Loss;
@@ -74,8 +74,9 @@ pub enum Error {
     },
     /// Other clients hold too many permits of the semaphore. Wait, or give up.
     #[error(
-        "{key}: too few of its {permits} permits are free; {} has one{}",
+        "{key}: too few of its {permits} permits are free; {} has one{}{}",
         HolderName(holder.as_ref()),
+        Age(holder.as_ref()),
         FirstExpiry(*remaining)
     )]
     Exhausted {
@@ -413,9 +414,10 @@ fn gave_up(
     f: &mut fmt::Formatter<'_>,
 ) -> fmt::Result {
     let place = match last {
-        Error::Contended { holder, .. } | Error::Exhausted { holder, .. } => {
-            holder.as_ref().and_then(Holder::queue_place)
-        }
+        Error::Contended { holder, .. } | Error::Exhausted { holder, .. } => holder
+            .as_ref()
+            .and_then(Holder::circumstances)
+            .filter(|it| it.ahead > 0),
         _ => None,
     };
     if let Error::Contended { key, .. }

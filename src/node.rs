@@ -88,8 +88,8 @@ pub trait Node: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Returns the readers and the wait queue of `key`, if the node can tell.
-    fn crowd(&self, _key: &Key) -> BoxFuture<'_, Option<crowd::Crowd>> {
+    /// Returns the wait queue of `key`, and its readers if it `is_shared`, if the node can tell.
+    fn crowd(&self, _key: &Key, _is_shared: bool) -> BoxFuture<'_, Option<crowd::Crowd>> {
         Box::pin(std::future::ready(None))
     }
 

@@ -451,8 +451,8 @@ impl Router {
     }
 
     /// Describes a lock, a semaphore or an election: who holds `key`, since when, and who waits for it.
-    /// Returns `None` if the key is free. Does not acquire the lock, and sends one more request for each
-    /// permit of a semaphore.
+    /// Returns `None` if the key is free. Does not acquire the lock. If no lock has that name and its prefix
+    /// has a permit limit, the call sends one more request for each permit.
     ///
     /// In quorum mode, the result reports what most nodes store and lists the nodes that disagree.
     /// Use it for display only, because it may already be stale when it arrives. The only reliable

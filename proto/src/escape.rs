@@ -18,7 +18,10 @@ pub fn for_display(text: &[u8], max: usize) -> String {
             if out.len() >= max {
                 return out + "…";
             }
-            let is_joined = follows_script && part.is_ok_and(joins_previous);
+            // Emoji and many scripts need combining marks and joiners, which may continue an identifier.
+            // After ASCII they are escaped, because they would make two keys look alike.
+            let is_joined = follows_script
+                && part.is_ok_and(|it| !it.is_ascii() && unicode_ident::is_xid_continue(it));
             follows_script =
                 is_joined || part.is_ok_and(|it| !it.is_ascii() && it.escape_debug().len() == 1);
             // Writing to a `String` does not fail.
@@ -34,14 +37,6 @@ pub fn for_display(text: &[u8], max: usize) -> String {
     out
 }
 
-/// Returns true for a combining mark or a joiner, which emoji and many scripts need. After ASCII it is escaped,
-/// because it would make two keys look alike.
-fn joins_previous(char: char) -> bool {
-    // Unlike that of a `char`, this escape leaves a mark alone that is not the first.
-    let is_shown = String::from_iter(['a', char]).escape_debug().count() == 2;
-    is_shown || matches!(char, '\u{200c}' | '\u{200d}')
-}
-
 /// Returns `text` as a single shell word, quoted if necessary.
 pub fn shell_quote(text: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/:._-@,+%=".contains(char);
@@ -55,6 +50,16 @@ pub fn shell_quote(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn marks_and_joiners_are_shown_except_after_ascii() {
+        for text in ["हिन्दी", "น้ำ", "❤\u{fe0f}", "👩\u{200d}💻"] {
+            assert_eq!(for_display(text.as_bytes(), 99), text);
+        }
+        for (text, shown) in [("a\u{200d}", r"a\u{200d}"), ("é\u{202e}", r"é\u{202e}")] {
+            assert_eq!(for_display(text.as_bytes(), 99), shown);
+        }
+    }
 
     #[test]
     fn control_characters_are_escaped() {

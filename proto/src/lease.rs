@@ -27,7 +27,7 @@ use serde::{Serialize, Serializer};
 pub use self::fence::{Fence, FenceBlock, FenceError, MAX_BLOCK};
 pub use self::fence_range::{Counting, FenceRange, MAX_RANGE_SIZE};
 pub use self::handed_over::{HandedOver, HandedOverError};
-pub use self::holder::{Holder, QueuePlace};
+pub use self::holder::{Circumstances, Holder};
 use self::holder_text::HolderText;
 pub use self::holder_text::{MAX_LABEL_BYTES, MAX_NOTE_BYTES, with_note};
 use self::inline_key::InlineKey;

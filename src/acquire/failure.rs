@@ -18,6 +18,9 @@ use crate::proto::operation::split_vote::may_be_split;
 use crate::proto::quorum::Placement;
 use crate::proto::time::Instant;
 
+/// A token has whole seconds, so a shorter age says nothing.
+const MIN_SHOWN_AGE: Duration = Duration::from_secs(2);
+
 /// An attempt that was not granted.
 pub(crate) struct FailedAttempt {
     /// The view and nodes that the attempt used.
@@ -176,9 +179,21 @@ fn contended(lease: &Lease, denied: &Denied) -> Error {
         (holder.is_some_and(Holder::never_expires), rival.remaining)
     };
     let strongest = conflict(denied).flatten().max_by_key(lasts);
+    let mut holder = strongest.and_then(|rival| rival.holder.clone());
+    if let Some(holder) = &mut holder {
+        if let Some(age) = holder
+            .since()
+            .map(clock::age)
+            .filter(|it| *it >= MIN_SHOWN_AGE)
+        {
+            holder.circumstances_mut().held_for = Some(age);
+        } else if holder.is_shared() && lease.token.mode().is_shared() {
+            holder.circumstances_mut().is_reader = true;
+        }
+    }
     Error::Contended {
         key: lease.key.clone(),
-        holder: strongest.and_then(|rival| rival.holder.clone()),
+        holder,
         remaining: strongest.and_then(|rival| rival.remaining),
     }
 }

@@ -25,7 +25,7 @@ use crate::cluster::nodes::ViewNodes;
 use crate::error::Error;
 use crate::node::WatchEvent;
 use crate::node::wait_queue::{Join, QueueEntry, QueueStatus, SavedEntry, WaitQueues};
-use crate::proto::lease::{Key, QueuePlace};
+use crate::proto::lease::Key;
 use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile, head_timeout};
 use crate::proto::operation::passing::Drain;
 use crate::proto::operation::waiting::{CallTimes, WaitPolicy, WaitStep};
@@ -212,10 +212,9 @@ impl<'a> Waiter<'a> {
         if let Error::Contended { holder, .. } | Error::Exhausted { holder, .. } = &mut error
             && let Some(position) = self.policy.position()
         {
-            holder.get_or_insert_default().set_queue_place(QueuePlace {
-                ahead: position.ahead,
-                writer: self.entry.as_ref().and_then(QueueEntry::writer_ahead),
-            });
+            let known = holder.get_or_insert_default().circumstances_mut();
+            known.ahead = position.ahead;
+            known.writer = self.entry.as_ref().and_then(QueueEntry::writer_ahead);
         }
         error
     }

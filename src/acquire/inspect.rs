@@ -28,9 +28,9 @@ pub struct HeldKey {
     /// [`Holder::is_shared`]. For a semaphore, this field and those about the nodes describe its first
     /// permit that is in use.
     pub holder: Holder,
-    /// The holder of the lock, or each of up to 1,000 readers; then the holder of each permit that is in use.
+    /// The holder of the lock, each of up to 1,000 readers, or the holder of each permit that is in use.
     pub holders: Vec<KeyHolder>,
-    /// How many permits the key has as a semaphore, if it is one.
+    /// How many permits the key has, if `holders` are those of a semaphore.
     pub permits: Option<u16>,
     /// The first 1,000 processes in the wait queue, in their order. Readers wait while a writer is among them.
     /// A call with `attempts` or `retry_delay` does not queue. Without the ACL's `wait` permissions, the
@@ -90,30 +90,20 @@ struct Answers {
 impl Leases {
     /// See [`Router::inspect`](crate::Router::inspect).
     pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<HeldKey>, Error> {
-        let mut lock = self.find_holder(key).await?;
-        if let Some(lock) = &mut lock {
-            self.add_crowd(key, lock).await;
+        if let Some(mut lock) = self.find_holder(key).await? {
+            self.add_crowd(key, &mut lock).await;
+            return Ok(Some(lock));
         }
-        let Some(limit) = self.nodes().view.permits(key) else {
-            return Ok(lock);
-        };
+        let permits = self.nodes().view.permits(key);
         let find = async |number| self.find_holder(&key.permit(Permit::Number(number))).await;
-        let mut permits = try_join_all((0..limit).map(find))
-            .await?
-            .into_iter()
-            .flatten();
-        let mut first = permits.next();
-        if let Some(first) = &mut first {
-            self.add_crowd(&key.permit(Permit::Any), first).await;
-        }
-        let all = lock.into_iter().chain(first).chain(permits);
-        let held = all.reduce(|mut held, more| {
-            held.holders.extend(more.holders);
-            held.queue.extend(more.queue);
-            held
-        });
-        let permits = Some(limit);
-        Ok(held.map(|held| HeldKey { permits, ..held }))
+        let found = try_join_all((0..permits.unwrap_or(0)).map(find)).await?;
+        let mut found = found.into_iter().flatten();
+        let Some(mut held) = found.next() else {
+            return Ok(None);
+        };
+        held.holders.extend(found.flat_map(|it| it.holders));
+        self.add_crowd(&key.permit(Permit::Any), &mut held).await;
+        Ok(Some(HeldKey { permits, ..held }))
     }
 
     /// Adds the readers and the wait queue of `key`, as far as the nodes that have answered know them.
@@ -124,7 +114,10 @@ impl Leases {
         let nodes =
             nodes.filter(|it| held.on.contains(&it.name) || held.disagreeing.contains(&it.name));
         let crowds =
-            join_all(nodes.map(|it| clock::within(Some(deadline), it.node.crowd(key)))).await;
+            join_all(nodes.map(|it| {
+                clock::within(Some(deadline), it.node.crowd(key, held.holder.is_shared()))
+            }))
+            .await;
         let mut readers = Vec::new();
         for Crowd {
             readers: own,
@@ -132,9 +125,10 @@ impl Leases {
         } in crowds.into_iter().flatten().flatten()
         {
             readers = std::cmp::max_by_key(readers, own, Vec::len);
-            held.queue.extend(waiters);
+            // A waiter that has moved to another node may have left its old place behind.
+            held.queue = std::cmp::max_by_key(std::mem::take(&mut held.queue), waiters, Vec::len);
         }
-        if held.holder.is_shared() && !readers.is_empty() {
+        if !readers.is_empty() {
             let reader = |(holder, remaining)| KeyHolder::new(holder, Some(remaining), None);
             held.holders = readers.into_iter().map(reader).collect();
         }

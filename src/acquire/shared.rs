@@ -138,7 +138,7 @@ impl AcquireCall<'_> {
 
     /// Waits until this caller is the one reader that contacts the nodes. If it had to wait, also
     /// returns the previous reader's error.
-    pub(super) async fn become_first<'p>(
+    async fn become_first<'p>(
         &self,
         place: &'p SharedKey,
     ) -> Result<(MutexGuard<'p, ()>, Option<Arc<Error>>), Error> {

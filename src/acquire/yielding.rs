@@ -15,7 +15,7 @@ use crate::proto::node::wait_queue::WaiterProfile;
 use crate::proto::operation::waiting::CallTimes;
 
 impl<'a> AcquireCall<'a> {
-    fn may_queue(&self) -> bool {
+    pub(super) fn may_queue(&self) -> bool {
         self.call.retry.is_event_driven() && !self.bypasses_queue()
     }
 

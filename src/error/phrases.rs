@@ -3,11 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::clock;
-use crate::proto::lease::{Holder, QueuePlace};
-
-/// A token has whole seconds, so a shorter age says nothing.
-const MIN_SHOWN_AGE: Duration = Duration::from_secs(2);
+use crate::proto::lease::{Circumstances, Holder};
 
 pub(super) struct HolderName<'a>(pub(super) Option<&'a Holder>);
 
@@ -15,7 +11,7 @@ impl fmt::Display for HolderName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             // A call that never left the wait queue knows its position, but no holder.
-            Some(holder) if holder.queue_place().is_none() || *holder != Holder::default() => {
+            Some(holder) if holder.circumstances().is_none() || *holder != Holder::default() => {
                 holder.fmt(f)
             }
             _ => f.write_str("another holder"),
@@ -40,14 +36,35 @@ impl fmt::Display for RemainingTime<'_> {
                 " forever: the entry has no expiry; delete it manually with `ringlock release KEY --force`",
             );
         }
-        let age = self.1.and_then(Holder::since).map(clock::age);
+        let known = self.1.and_then(Holder::circumstances);
         let remaining = self.0.map(whole_millis);
-        let Some(age) = age.filter(|age| *age >= MIN_SHOWN_AGE) else {
-            return remaining.map_or(Ok(()), |span| write!(f, " for up to {span:?}"));
-        };
-        write!(f, ", which took it {} ago", humantime::format_duration(age))?;
+        if known.is_some_and(|it| it.is_reader) {
+            return f.write_str(", and a waiting writer keeps new readers out");
+        }
+        write!(f, "{}", Age(self.1))?;
         remaining.map_or(Ok(()), |span| {
-            write!(f, "; it expires within {span:?} unless it is renewed")
+            if self.1.is_some_and(Holder::is_shared) {
+                write!(
+                    f,
+                    "; their leases expire within {span:?} unless they are renewed"
+                )
+            } else if known.is_some_and(|it| it.held_for.is_some()) {
+                write!(f, "; it expires within {span:?} unless it is renewed")
+            } else {
+                write!(f, " for up to {span:?}")
+            }
+        })
+    }
+}
+
+/// How long a holder had had its key when it refused a call.
+pub(super) struct Age<'a>(pub(super) Option<&'a Holder>);
+
+impl fmt::Display for Age<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let age = self.0.and_then(|it| it.circumstances()?.held_for);
+        age.map_or(Ok(()), |age| {
+            write!(f, " (taken {} ago)", humantime::format_duration(age))
         })
     }
 }
@@ -106,7 +123,7 @@ impl fmt::Display for AttemptSummary {
 }
 
 /// Who was ahead of a call in the wait queue when it gave up.
-pub(super) struct WaitersAhead<'a>(pub(super) &'a QueuePlace);
+pub(super) struct WaitersAhead<'a>(pub(super) &'a Circumstances);
 
 impl fmt::Display for WaitersAhead<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -323,11 +323,11 @@ impl Node for MemoryNode {
         }
     }
 
-    fn crowd(&self, key: &Key) -> BoxFuture<'_, Option<Crowd>> {
+    fn crowd(&self, key: &Key, is_shared: bool) -> BoxFuture<'_, Option<Crowd>> {
         let (state, now) = (self.state.lock(), entry_clock(clock::now()));
         let readers = state.table.holders(key, now);
         let readers = readers
-            .filter(|it| it.0.mode().is_shared())
+            .filter(|it| is_shared && it.0.mode().is_shared())
             .take(MAX_LISTED);
         let readers =
             readers.filter_map(|(token, end)| Some((token.holder(), end?.saturating_since(now))));

@@ -226,8 +226,8 @@ impl Node for RedisNode {
         self.tracker.intent(key)
     }
 
-    fn crowd(&self, key: &Key) -> BoxFuture<'_, Option<Crowd>> {
-        let answer = self.tracker.crowd(key);
+    fn crowd(&self, key: &Key, is_shared: bool) -> BoxFuture<'_, Option<Crowd>> {
+        let answer = self.tracker.crowd(key, is_shared);
         Box::pin(async { answer?.recv().await })
     }
 

@@ -34,7 +34,15 @@ struct Pair<'a> {
 impl Pair<'_> {
     fn command(&self, verb: &str, waiter: WaiterId) -> Cmd {
         let mut command = redis::cmd("EVAL");
-        command.arg((self.script, 3, "queue", "hint", "name:", verb, hex(waiter)));
+        command.arg((
+            self.script,
+            3,
+            "queue",
+            "hint",
+            format!("name:{}", hex(waiter)),
+            verb,
+            hex(waiter),
+        ));
         command
     }
 

@@ -18,13 +18,17 @@ pub struct Holder {
     fingerprint: Uncompared<u16>,
     /// In seconds since the Unix epoch, or 0 if unknown.
     since: Uncompared<u32>,
-    place: Uncompared<Option<Arc<QueuePlace>>>,
+    circumstances: Uncompared<Option<Arc<Circumstances>>>,
 }
 
-/// Where a call was in the key's wait queue when it gave up.
-#[derive(Debug)]
-pub struct QueuePlace {
-    /// How many processes were ahead of it.
+/// What a refused call knows besides the holder.
+#[derive(Clone, Debug, Default)]
+pub struct Circumstances {
+    /// How long the holder had had the key.
+    pub held_for: Option<Duration>,
+    /// Whether the call wanted to read, so that only a waiting writer can have kept it from readers.
+    pub is_reader: bool,
+    /// How many processes were ahead of it in the wait queue.
     pub ahead: usize,
     /// For a reader, the writer at the head of the queue.
     pub writer: Option<Holder>,
@@ -104,16 +108,17 @@ impl Holder {
         self.fingerprint.0
     }
 
-    /// Returns the place of a call that gave up. It is kept here because the error variants cannot gain a field.
+    /// Returns more about the refusal that names this holder. It is kept here because the error variants cannot
+    /// gain a field.
     #[doc(hidden)]
-    pub fn queue_place(&self) -> Option<&QueuePlace> {
-        self.place.0.as_deref()
+    pub fn circumstances(&self) -> Option<&Circumstances> {
+        self.circumstances.0.as_deref()
     }
 
-    /// Sets [`Self::queue_place`].
+    /// See [`Self::circumstances`].
     #[doc(hidden)]
-    pub fn set_queue_place(&mut self, place: QueuePlace) {
-        self.place.0 = Some(Arc::new(place));
+    pub fn circumstances_mut(&mut self) -> &mut Circumstances {
+        Arc::make_mut(self.circumstances.0.get_or_insert_default())
     }
 
     /// Marks the holder's entry as having no expiry.

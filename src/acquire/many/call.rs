@@ -5,7 +5,6 @@
 //! busy, one round takes them all.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -32,6 +31,9 @@ const MIN_WINDOW: usize = 64;
 /// The shortest pause between two checks of the leases that are kept alive during
 /// the wait.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// How long before its deadline a call that waits behind another reader tries once more, besides a round trip.
+const LAST_ATTEMPT_MARGIN: Duration = Duration::from_millis(5);
 
 /// Why a round did not lock its first missing key.
 enum Missing {
@@ -135,7 +137,7 @@ impl AcquireAllCall {
             }
         };
         let (guard, turn) = match obstacle {
-            Missing::Refused(_, failed) if self.is_shared(key) && !self.each.retry.is_one_try() => {
+            Missing::Refused(_, failed) if self.is_shared(key) && acquire_call.may_queue() => {
                 return Box::pin(self.read(key, failed)).await;
             }
             Missing::Refused(mut turn, failed) => {
@@ -153,27 +155,44 @@ impl AcquireAllCall {
         Ok(guard)
     }
 
-    /// Waits to read a key. One reader of the router at a time has its place in the key's queue.
-    async fn read(&self, key: &Key, failed: Box<FailedAttempt>) -> Result<Guard, Error> {
-        let (acquire_call, mut turn) = (self.call_for(key), None);
-        let place = self.each.leases.shared_keys.get_or_insert(key);
-        let (_first, result) = match place.turn.try_lock() {
-            Ok(first) => (first, acquire_call.retry(&mut turn, failed, None).await),
-            Err(_) => {
-                let Ok((first, _)) = acquire_call.become_first(&place).await else {
-                    self.each.leases.lifecycle().check()?;
-                    let ahead = place.last_error.lock().clone();
-                    let error = ahead.map_or(failed.error, Arc::unwrap_or_clone);
-                    return Err(acquire_call.give_up(1, error));
-                };
-                (first, acquire_call.compete(&mut turn).await)
+    /// Waits to read a key. One such call of the router has a place in the key's queue. The others attempt
+    /// together when it is granted, and once more before their deadlines.
+    async fn read(&self, key: &Key, mut failed: Box<FailedAttempt>) -> Result<Guard, Error> {
+        let (acquire_call, leases) = (self.call_for(key), &self.each.leases);
+        let place = leases.shared_keys.get_or_insert(key);
+        let margin = failed.elapsed() + LAST_ATTEMPT_MARGIN;
+        let last_at = self.limits.deadline.map(|end| end - margin);
+        let mut attempts = 1;
+        loop {
+            if let Ok(mut granted_at) = place.set_turn.try_lock() {
+                let result = acquire_call.retry(&mut None, failed, None).await;
+                return result.inspect(|_| *granted_at = clock::now());
             }
-        };
-        *place.last_error.lock() = match &result {
-            Err(Error::TimedOut { last, .. }) => Some(Arc::new(Error::clone(last))),
-            _ => None,
-        };
-        result
+            let waiting = leases.counters().waiting.enter();
+            let turn = leases
+                .suspended(clock::within(last_at, place.set_turn.lock()))
+                .await?;
+            drop(waiting);
+            let is_last = turn.is_none();
+            // The call ahead has given up.
+            if let Some(mut granted_at) = turn.filter(|it| **it < failed.began) {
+                let result = acquire_call.compete(&mut None).await;
+                return result.inspect(|_| *granted_at = clock::now());
+            }
+            attempts += 1;
+            failed = match acquire_call.attempt(false).await {
+                Ok(won) => return Ok(acquire_call.call.guard(won)),
+                Err(last) if is_last => {
+                    let error = if last.is_less_specific(&self.limits) {
+                        failed.error
+                    } else {
+                        last.error
+                    };
+                    return Err(acquire_call.give_up(attempts, error));
+                }
+                Err(failed) => failed,
+            };
+        }
     }
 
     /// Waits until this process's latest failure at `key` is an outage rather than contention.

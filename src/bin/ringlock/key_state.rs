@@ -1,5 +1,8 @@
 //! The one description of a key that `locks`, `status --hot`, `top` and the status page show.
 
+use std::cmp::max_by_key;
+use std::mem::take;
+
 use ringlock::{Key, KeyWaiter};
 use ringlock_proto::lease::Permit;
 use serde::Serialize;
@@ -52,7 +55,13 @@ impl ClusterSnapshot<'_> {
     /// Describes the lock `name`, the semaphore of that name, or both if both are in use.
     pub(crate) async fn look_up(&mut self, name: &Key) -> (Vec<KeyState>, LocksView) {
         let mut subjects = vec![name.clone()];
-        subjects.extend(self.permit_limit(name).map(|_| name.permit(Permit::Any)));
+        // Lists show a permit as its semaphore's name, `#` and its number.
+        let permit = Key::from_permit_name(name.as_bytes());
+        let semaphore = permit
+            .iter()
+            .chain([name])
+            .find(|it| self.permit_limit(it).is_some());
+        subjects.extend(semaphore.map(|it| it.permit(Permit::Any)));
         let (mut states, found) = self.key_states(&subjects).await;
         if states.len() > 1 && states[0].is_unused() {
             states.remove(0);
@@ -121,10 +130,12 @@ impl ClusterSnapshot<'_> {
         let (mut all, mut failure) = (vec![Vec::new(); subjects.len()], None);
         for answer in answers.await.into_iter().flatten() {
             match answer {
-                Ok(queues) => all
-                    .iter_mut()
-                    .zip(queues)
-                    .for_each(|(all, own)| all.extend(own)),
+                Ok(queues) => {
+                    // A waiter that has moved to another node may have left its old place behind.
+                    for (longest, own) in all.iter_mut().zip(queues) {
+                        *longest = max_by_key(take(longest), own, Vec::len);
+                    }
+                }
                 Err(error) => _ = failure.get_or_insert(error),
             }
         }
@@ -185,7 +196,7 @@ impl KeyState {
                 .unwrap_or("a process without a label");
             match waiter.waited_ms {
                 Some(_) => format!("{label} has waited {} {wants}", age(waiter.waited_ms)),
-                None => format!("{label} waits {wants}"),
+                None => format!("a process that has died, or runs ringlock 0.2, is queued {wants}"),
             }
         })
     }

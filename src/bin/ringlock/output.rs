@@ -177,7 +177,7 @@ impl From<Error> for Failure {
         match &error {
             error if is_misuse(error) => failure,
             error if lacks_permits(error) => failure
-                .next("wait longer with --wait, or see who holds the permits with `ringlock locks --prefix`"),
+                .next("wait longer with --wait, or see who holds the permits with `ringlock locks --key KEY`"),
             error if error.is_contention() => failure
                 .next("wait longer with --wait, or see who holds it with `ringlock locks --key KEY`"),
             Error::ConflictingViews { .. } | Error::TwoClusters { .. } => failure.next(
@@ -375,6 +375,10 @@ impl Output {
         if !self.is_structured() {
             eprint_line(&fold(&redact(text), &Term::stderr()));
         }
+    }
+
+    pub(crate) fn notes(self, notes: impl IntoIterator<Item = String>) {
+        notes.into_iter().for_each(|it| self.note(&it));
     }
 
     /// Reports a lasting problem of a command that keeps running, on stderr and in every format.

@@ -19,7 +19,7 @@ use self::change::ChangeObserver;
 use self::figures::count;
 use crate::cluster::monitor::Monitor;
 use crate::cluster::{Cluster, ClusterSnapshot, DATA_LOSS_WARNING, State, ViewState};
-use crate::commands::locks::NO_LOCK;
+use crate::commands::locks::{NO_LOCK, lost_entry_warnings, other_cluster_warning};
 use crate::commands::status::configuration_notes;
 use crate::commands::status::hot::{self, TimedPulse};
 use crate::config_source::ConfigSource;
@@ -149,7 +149,8 @@ pub(crate) async fn observe(
     mut publish: impl FnMut(Overview),
 ) -> Result<!, Failure> {
     let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
-    let (mut modified, mut warning) = (source.modified(), None);
+    let (mut modified, mut refusal) = (source.modified(), None::<String>);
+    let can_reread = modified.is_some() || !source.is_file();
     loop {
         // Each iteration observes the servers of one view and one configuration.
         let cluster = Cluster::new(&config)?;
@@ -157,7 +158,13 @@ pub(crate) async fn observe(
         let mut observer = Observer::new(Monitor::begin(&cluster).await?);
         loop {
             let mut overview = observer.poll(&config, source, &mut keys).await;
-            overview.warnings.extend(warning.clone());
+            if let Some(refusal) = &refusal {
+                let earlier = std::mem::replace(&mut overview.summary, refusal.clone());
+                overview.warnings.push(format!(
+                    "with the earlier configuration, which is shown: {earlier}"
+                ));
+                overview.is_degraded = true;
+            }
             publish(overview);
             observer.answer(&mut lookups, next).await;
             if source.modified() != modified || !observer.monitor.refresh(next).await {
@@ -166,14 +173,14 @@ pub(crate) async fn observe(
             next = Instant::now() + pace.every;
         }
         modified = source.modified();
-        if modified.is_some() || !source.is_file() {
-            warning = match reread(source).await {
+        if can_reread {
+            refusal = match reread(source).await {
                 Ok(fresh) => {
                     config = fresh;
                     None
                 }
                 Err(failure) => Some(format!(
-                    "warning: the earlier configuration is shown: {}",
+                    "the configuration cannot be used: {}",
                     failure.message
                 )),
             };
@@ -217,13 +224,16 @@ impl<'a> Observer<'a> {
                 () = self.monitor.reconnect(next) => return,
                 Some(lookup) = lookups.recv() => lookup,
             };
-            let (states, found) = self.monitor.snapshot.look_up(&key).await;
+            let snapshot = &mut self.monitor.snapshot;
+            let mut problems = lost_entry_warnings(snapshot);
+            problems.extend(other_cluster_warning(snapshot));
+            let (states, found) = snapshot.look_up(&key).await;
             let skipped = found
                 .skipped
                 .iter()
                 .map(|it| format!("node {} was skipped: {}", it.node, it.reason));
             let data = found.no_locks.first().map(|_| NO_LOCK.into());
-            let problems = skipped.chain(data).collect();
+            problems.extend(skipped.chain(data));
             // The client may have left.
             _ = answer.send(LookedUp { states, problems });
         }

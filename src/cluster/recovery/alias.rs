@@ -221,8 +221,8 @@ impl Node for AliasedNode {
         self.current().wait_queues()
     }
 
-    fn crowd(&self, key: &Key) -> BoxFuture<'_, Option<Crowd>> {
-        self.current().crowd(key)
+    fn crowd(&self, key: &Key, is_shared: bool) -> BoxFuture<'_, Option<Crowd>> {
+        self.current().crowd(key, is_shared)
     }
 
     fn recall(&self, owner: RecallId, key: &Key) {

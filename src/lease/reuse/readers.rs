@@ -57,6 +57,8 @@ pub(crate) struct SharedKey {
     pub(crate) turn: tokio::sync::Mutex<()>,
     /// The error of the last reader that held `turn`, if it gave up. The next reader inherits it.
     pub(crate) last_error: Mutex<Option<Arc<Error>>>,
+    /// Like `turn`, for the calls of `acquire_all`. Has the time when one that held it was last granted.
+    pub(crate) set_turn: tokio::sync::Mutex<Instant>,
     /// The latest lease without keep-alive (index 0) and with keep-alive (index 1).
     leases: Mutex<[Offer; 2]>,
 }

@@ -41,7 +41,7 @@ async fn a_renewal_does_not_reset_the_age_of_a_hold() {
         let held = other.inspect(KEY).await.unwrap().unwrap();
         assert!((2..20).contains(&age(&held)), "{held:?}");
         let error = other.try_acquire(KEY).await.unwrap_err().to_string();
-        assert!(error.contains("held by hung, which took it "), "{error}");
+        assert!(error.contains("held by hung (taken "), "{error}");
     }
 }
 
@@ -95,6 +95,25 @@ async fn a_semaphore_shows_its_permits_and_what_the_waiters_need() {
         assert_eq!(held.queue[0].label.as_deref(), Some("large"));
         assert!(held.holders[0].permit < held.holders[1].permit);
     }
+}
+
+#[tokio::test]
+async fn a_set_with_its_own_schedule_keeps_no_reader_from_a_free_key() {
+    let cluster = Cluster::start(ARMS[0], 1);
+    let written = process(&cluster, 1, "writer")
+        .await
+        .acquire(KEY)
+        .await
+        .unwrap();
+    let readers = process(&cluster, 1, "readers").await;
+    let read = |account: u64| readers.acquire_all([account]).reading([KEY]).wait(WAIT);
+    let _polling = tokio::spawn(read(1).retry_delay(WAIT / 2).into_future());
+    inspect_until(&readers, KEY, |_| readers.stats().waiting == 1).await;
+    let queued = tokio::spawn(read(2).into_future());
+    inspect_until(&readers, KEY, |held| held.queue.len() == 1).await;
+    drop(written);
+    let granted = tokio::time::timeout(TEST_TIMEOUT, queued).await;
+    assert!(granted.unwrap().unwrap().is_ok());
 }
 
 #[tokio::test]

@@ -243,6 +243,24 @@ fn the_page_has_the_verdict_and_the_advice_of_status_for_the_current_file() {
 }
 
 #[test]
+fn the_page_vouches_neither_for_a_restarted_server_nor_for_a_missing_file() {
+    let mut testbed = Testbed::new(2, 1);
+    testbed.init();
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    let file = std::fs::read(testbed.file()).unwrap();
+    site.status();
+    std::fs::remove_file(testbed.file()).unwrap();
+    until("it notices", || site.status()["is_degraded"] == true);
+    std::fs::write(testbed.file(), file).unwrap();
+    until("it recovers", || site.status()["is_degraded"] == false);
+    testbed.servers[1].restart();
+    until("it warns", || {
+        site.get("/?key=k").body.contains("a holder may still run")
+    });
+    assert!(!site.get("/?key=k").body.contains("Nobody holds it"));
+}
+
+#[test]
 fn keys_that_cannot_be_read_are_not_called_free() {
     let mut testbed = Testbed::new(1, 1);
     testbed.init();

@@ -63,6 +63,7 @@ fn every_command_names_the_waiters() {
     ] {
         assert!(semaphore.contains(part), "{part}: {semaphore}");
     }
+    assert!(text(&["locks", "--key", "api/bank#0"]).contains("2 of 2 in use"));
     let awaited = crowd
         .testbed
         .run(&["locks", "--sort", "waiters", "--json"])
@@ -94,6 +95,24 @@ fn status_fails_for_a_configuration_that_cannot_connect() {
         text.starts_with("no key can be locked by a new process") && text.contains("api/"),
         "{text}"
     );
+}
+
+#[test]
+fn status_and_exec_agree_on_the_settings_of_a_url() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    for (query, connects) in [
+        ("ttl=5s", true),
+        ("replicas=3", false),
+        ("on_data_loss=continue", false),
+        ("on_data_loss=continue&init=never", true),
+    ] {
+        let url = format!("{}?{query}", testbed.urls()[0]);
+        for command in [&["status"][..], &["exec", "k", "--", "true"]] {
+            let run = testbed.run(&[&["--nodes", &url], command].concat());
+            assert_eq!(run.code == 0, connects, "{query}: {run:?}");
+        }
+    }
 }
 
 #[test]

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use ringlock::{Config, NodeErrorKind};
-use ringlock_proto::membership::decision::{Decision, Refusal};
+use ringlock_proto::membership::decision::{Decision, Refusal, UnsafeSetup};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::quorum::majority;
 
 use super::availability::Availability;
 use super::{ClusterSnapshot, State, ViewState, is_split};
+use crate::init_policy;
 
 /// What one snapshot says about a cluster as a whole.
 pub(crate) struct Health {
@@ -81,8 +82,9 @@ impl ClusterSnapshot<'_> {
 
     /// Returns the summary if a member or a setting makes every connect fail.
     fn connect_refusal(&self, config: &Config) -> Option<String> {
-        let Decision::Refuse(refusal) = self.decision(config) else {
-            return None;
+        let refusal = match self.decision(config) {
+            Decision::Refuse(refusal) => refusal,
+            _ => Refusal::Setup(self.unsafe_setup(config)?),
         };
         let why = match refusal {
             Refusal::Unusable((name, error)) if error.kind() == NodeErrorKind::Denied => {
@@ -100,6 +102,27 @@ impl ClusterSnapshot<'_> {
         Some(format!(
             "no key can be locked by a new process with this configuration: {why}"
         ))
+    }
+
+    /// Returns the setting for which a process is refused after it has found the view.
+    fn unsafe_setup(&self, config: &Config) -> Option<UnsafeSetup> {
+        let view = self.view.as_ref()?;
+        let served = view.target().replicas;
+        let required = config.with_url_settings(view.target().clone()).replicas;
+        if required > served {
+            return Some(UnsafeSetup {
+                problem: format!("replicas is {served} in the cluster and {required} here"),
+                remedy: format!(
+                    "apply `ringlock plan replicas {required}`, or set replicas={served} here"
+                ),
+            });
+        }
+        let mut config = self.with_cluster_names(config);
+        config.router.init =
+            init_policy::resolve(config.router.init, false).unwrap_or(config.router.init);
+        // Without the members, a list of URLs need not be complete: one is enough to ask for the status.
+        let known = config.knowledge(|_| String::new());
+        known.check_setup(view, &self.poll(), None).err()
     }
 
     /// Returns a problem that the share of available keys does not show, to be appended to the summary.

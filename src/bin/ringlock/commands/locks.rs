@@ -109,9 +109,9 @@ pub(crate) async fn run(
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
-    warn_of_other_cluster(&snapshot, output);
+    output.notes(other_cluster_warning(&snapshot));
     snapshot.remove_retired();
-    warn_of_lost_entries(&snapshot, output);
+    output.notes(lost_entry_warnings(&snapshot));
     let Scanned {
         keys,
         mut incomplete,
@@ -127,7 +127,7 @@ pub(crate) async fn run(
         }
         None => scan(&mut snapshot, options, output).await,
     };
-    let (locks, states, found) = read(&mut snapshot, &keys, options).await;
+    let (locks, states, found) = read(&mut snapshot, &keys, options, &mut incomplete).await;
     if let (None, Some(key)) = (&incomplete, &found.crowded) {
         incomplete = Some(format!(
             "incomplete, truncated at {MAX_LISTED} readers of {}: there may be more",
@@ -159,7 +159,7 @@ pub(crate) async fn run(
     };
     output.list(&locks, names, |it| human(it, options.sort))?;
     if output.is_names() {
-        notes(&locks).iter().for_each(|note| output.note(note));
+        output.notes(notes(&locks));
     }
     Ok(match (locks.skipped.is_empty(), locks.is_cut_short) {
         (false, _) => Exit::Degraded.into(),
@@ -173,12 +173,18 @@ async fn read(
     snapshot: &mut ClusterSnapshot<'_>,
     keys: &[Key],
     options: &Options,
+    incomplete: &mut Option<String>,
 ) -> (Vec<Lock>, Vec<KeyState>, LocksView) {
     let limit = options.limit as usize;
     let (states, found) = match (&options.key, options.sort) {
         (Some(_), _) => snapshot.look_up(&keys[0]).await,
         (None, Order::Waiters) => {
-            let awaited = most_awaited(snapshot, keys.to_vec(), limit).await;
+            let (awaited, error) = most_awaited(snapshot, keys.to_vec(), limit).await;
+            if let Some(error) = error {
+                *incomplete = Some(format!(
+                    "incomplete, the wait queues could not be read from {error}"
+                ));
+            }
             snapshot.key_states(&awaited).await
         }
         (None, order) => {
@@ -191,7 +197,7 @@ async fn read(
                 found.all.truncate(limit);
             }
             let subjects = BTreeSet::from_iter(found.all.iter().map(|it| subject(&it.key)));
-            let awaited = most_awaited(snapshot, Vec::from_iter(subjects), limit).await;
+            let (awaited, _) = most_awaited(snapshot, Vec::from_iter(subjects), limit).await;
             let (states, _) = snapshot.key_states(&awaited).await;
             return (describe(snapshot, &found).await, states, found);
         }
@@ -200,17 +206,21 @@ async fn read(
     (locks, states, found)
 }
 
-/// Returns up to `limit` of the `subjects` that have waiters, those with the most first.
+/// Returns up to `limit` of the `subjects` that have waiters, those with the most first. Also returns
+/// why some may be missing.
 async fn most_awaited(
     snapshot: &mut ClusterSnapshot<'_>,
     subjects: Vec<Key>,
     limit: usize,
-) -> Vec<Key> {
-    let (queues, _) = snapshot.queues(&subjects).await;
+) -> (Vec<Key>, Option<String>) {
+    let (queues, error) = snapshot.queues(&subjects).await;
     let counts = queues.iter().map(Vec::len).zip(subjects);
     let mut awaited: Vec<_> = counts.filter(|it| it.0 > 0).collect();
     awaited.sort_by_key(|it| Reverse(it.0));
-    awaited.into_iter().take(limit).map(|it| it.1).collect()
+    (
+        awaited.into_iter().take(limit).map(|it| it.1).collect(),
+        error,
+    )
 }
 
 /// Returns whether `key`, or else every key, is served without the node, which is out of service.
@@ -223,15 +233,17 @@ fn has_failed_over(view: &View, node: &str, key: Option<&Key>) -> bool {
 }
 
 /// Warns of members that may have lost the entries of leases that are still valid.
-pub(crate) fn warn_of_lost_entries(snapshot: &ClusterSnapshot<'_>, output: Output) {
-    for (report, (state, _)) in snapshot.server_reports.iter().zip(snapshot.states()) {
-        if matches!(state, State::Absent | State::Quarantined) {
-            output.note(&format!(
-                "warning: node {} is not serving: after a data loss or a promotion there, a holder may still run although its lock is not shown or has been released",
-                printable(report.name.as_bytes())
-            ));
-        }
-    }
+pub(crate) fn lost_entry_warnings(snapshot: &ClusterSnapshot<'_>) -> Vec<String> {
+    let reports = snapshot.server_reports.iter().zip(snapshot.states());
+    let empty =
+        reports.filter(|(_, (state, _))| matches!(state, State::Absent | State::Quarantined));
+    let warnings = empty.map(|(report, _)| {
+        format!(
+            "warning: node {} is not serving: after a data loss or a promotion there, a holder may still run although its lock is not shown or has been released",
+            printable(report.name.as_bytes())
+        )
+    });
+    warnings.collect()
 }
 
 /// Returns the distinct keys; several readers can hold the same key.
@@ -242,13 +254,12 @@ fn names(locks: &Locks) -> Vec<&[u8]> {
 }
 
 /// Warns that the command may overlook locks in a split brain.
-pub(crate) fn warn_of_other_cluster(snapshot: &ClusterSnapshot<'_>, output: Output) {
-    if let Some(report) = snapshot.member_of_other_cluster() {
-        output.note(&format!(
-            "warning: node {} is a member of another cluster, whose locks this command may miss: see `ringlock status`",
-            printable(report.name.as_bytes())
-        ));
-    }
+pub(crate) fn other_cluster_warning(snapshot: &ClusterSnapshot<'_>) -> Option<String> {
+    let report = snapshot.member_of_other_cluster()?;
+    Some(format!(
+        "warning: node {} is a member of another cluster, whose locks this command may miss: see `ringlock status`",
+        printable(report.name.as_bytes())
+    ))
 }
 
 /// The advice for a key that holds data other than a lock.

@@ -124,9 +124,9 @@ pub(crate) async fn run(
     let inspect =
         async || snapshot_at_rest(&cluster, config, options.force.then_some(&key), output).await;
     let mut snapshot = inspect().await?;
-    locks::warn_of_other_cluster(&snapshot, output);
+    output.notes(locks::other_cluster_warning(&snapshot));
     snapshot.remove_retired();
-    locks::warn_of_lost_entries(&snapshot, output);
+    output.notes(locks::lost_entry_warnings(&snapshot));
     if options.foreign {
         let inspections = snapshot
             .server_reports

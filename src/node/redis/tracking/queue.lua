@@ -1,16 +1,16 @@
 -- The wait queue of one key. proto/src/node/wait_queue.rs is its specification.
--- KEYS: the queue, the waiter hint, and the prefix of the keys that hold the waiters' names
+-- KEYS: the queue, the waiter hint, and the key of the waiter's name, which ends with the waiter
 -- ARGV: 'remove', waiter, channel prefix, lock key
 --       'join' or 'follow', waiter, earlier ticket or '', the queue's TTL, the hint's TTL, its name
---       'describe', any waiter, the lock's key on the server, how many to list
+--       'describe', any waiter, the readers' key on the server or '', how many to list
 --       A caller of permits appends the channel prefix, the key, and the prefix of the permits' names.
 -- 'follow' joins only a queue that has waiters. Both return {ticket, waiters ahead, head, the head's
 -- name for a reader}, or {} if the queue is not in use. 'describe' returns {TIME, the readers with
 -- their scores, the waiters, their names}.
-local queue, names, waiter = KEYS[1], KEYS[3], ARGV[2]
+local queue, names, waiter = KEYS[1], KEYS[3]:sub(1, -33), ARGV[2]
 
 if ARGV[1] == 'describe' then
-  local readers = redis.pcall('ZRANGE', ARGV[3], -ARGV[4] - 1, -1, 'WITHSCORES')
+  local readers = ARGV[3] == '' and {} or redis.pcall('ZRANGE', ARGV[3], -ARGV[4] - 1, -1, 'WITHSCORES')
   local ids, named = redis.call('ZRANGE', queue, 0, ARGV[4] - 1), {}
   for at, id in ipairs(ids) do named[at] = redis.call('GET', names .. id) end
   return { redis.call('TIME'), readers.err and {} or readers, ids, named }

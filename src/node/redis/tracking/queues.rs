@@ -51,7 +51,8 @@ pub(super) enum QueueCommand {
     Subscribe,
     Join(Key, WaiterId, Join),
     Remove(Key, WaiterId),
-    Describe(Key, mpsc::Sender<Crowd>),
+    /// Also asks for the readers if the flag is set.
+    Describe(Key, bool, mpsc::Sender<Crowd>),
     /// Keeps the server from tracking the next command's keys. It would remember a deleted
     /// queue until that name is written again, which leaks memory for keys that are used once.
     SkipTracking,
@@ -232,8 +233,8 @@ impl Queues {
             let [queue, hint] =
                 [&self.key_prefix, hint_prefix].map(|prefix| [prefix, key.as_bytes()].concat());
             let (hash, id) = (SCRIPT_HASH.as_bytes(), format!("{waiter:0ID_DIGITS$x}"));
-            let names = self.name_prefix.as_bytes();
-            let start: [&[u8]; 6] = [b"EVALSHA", hash, b"3", &queue, &hint, names];
+            let name = format!("{}{id}", self.name_prefix);
+            let start: [&[u8]; 6] = [b"EVALSHA", hash, b"3", &queue, &hint, name.as_bytes()];
             let mut words = [&start[..], &[verb.as_bytes(), id.as_bytes()], rest].concat();
             let semaphore = WaiterProfile::from_id(*waiter)
                 .permits
@@ -269,8 +270,10 @@ impl Queues {
                 let rest = [self.channel_prefix.as_bytes(), key.as_bytes()];
                 call(key, "remove", waiter, &rest);
             }
-            QueueCommand::Describe(key, _) => {
-                let lock = [self.lock_prefix.as_bytes(), key.as_bytes()].concat();
+            QueueCommand::Describe(key, is_shared, _) => {
+                let lock =
+                    is_shared.then(|| [self.lock_prefix.as_bytes(), key.as_bytes()].concat());
+                let lock = lock.unwrap_or_default();
                 call(
                     key,
                     "describe",
@@ -305,7 +308,7 @@ impl Queues {
             (request, Some(Value::Error(line))) => {
                 self.on_error(request, &ErrorReply::parse(line), now);
             }
-            (QueueCommand::Describe(_, answer), Some(Value::List(4))) => {
+            (QueueCommand::Describe(.., answer), Some(Value::List(4))) => {
                 // The caller may have left.
                 _ = parse_crowd(reply).map(|crowd| answer.try_send(crowd));
             }

@@ -305,12 +305,14 @@ impl Tracker {
 
     /// Changes the queues, and has the resulting commands sent.
     /// Asks for the readers and the wait queue of `key`. The channel closes if the server cannot tell.
-    pub(crate) fn crowd(&self, key: &Key) -> Option<mpsc::Receiver<Crowd>> {
+    pub(crate) fn crowd(&self, key: &Key, is_shared: bool) -> Option<mpsc::Receiver<Crowd>> {
         if self.origin.is_forked_child() || !self.state.lock().can_queue() {
             return None;
         }
         let (sender, answer) = mpsc::channel(1);
-        self.update_queues(|queues| queues.send(QueueCommand::Describe(key.clone(), sender)));
+        self.update_queues(|queues| {
+            queues.send(QueueCommand::Describe(key.clone(), is_shared, sender))
+        });
         Some(answer)
     }
 
