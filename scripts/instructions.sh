@@ -8,7 +8,7 @@
 # same batches. Work that falls due by the clock makes some rounds dearer, so the count is that of the
 # fifth cheapest of 41 rounds. The benchmark `lone` measures what ringlock's threads add.
 #
-# Each budget is 5 % above the count with Rust 1.95 and Redis 7.0 on x86-64.
+# Each budget is up to 13 % above the count with Rust 1.100 and Redis 7.0 on x86-64.
 #
 # Builds the bench again below target/instructions: valgrind does not emulate the clock that
 # rustix reads.
