@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::Acquire;
-use crate::acquire::failure::FailedAttempt;
+use crate::acquire::failure::{FailedAttempt, with_age};
 use crate::acquire::fifo::Waiter;
 use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
@@ -175,7 +175,7 @@ impl AcquireCall<'_> {
             },
             Blocker::Holder(lease) => Error::Contended {
                 key: self.key.clone(),
-                holder: Some(lease.token.holder()),
+                holder: Some(with_age(lease.token.holder())),
                 remaining: Some(lease.read(LeaseState::valid_until).saturating_since(now)),
             },
         };

@@ -172,6 +172,18 @@ fn count(lease: &Lease, is_contended: bool) {
     }
 }
 
+/// Records how long `holder` has had its key, for an error.
+pub(super) fn with_age(mut holder: Holder) -> Holder {
+    if let Some(age) = holder
+        .since()
+        .map(clock::age)
+        .filter(|it| *it >= MIN_SHOWN_AGE)
+    {
+        holder.circumstances_mut().held_for = Some(age);
+    }
+    holder
+}
+
 /// Returns a contention error that names the holder whose entry lasts longest.
 fn contended(lease: &Lease, denied: &Denied) -> Error {
     let lasts = |rival: &&CurrentHolder| {
@@ -179,17 +191,11 @@ fn contended(lease: &Lease, denied: &Denied) -> Error {
         (holder.is_some_and(Holder::never_expires), rival.remaining)
     };
     let strongest = conflict(denied).flatten().max_by_key(lasts);
-    let mut holder = strongest.and_then(|rival| rival.holder.clone());
-    if let Some(holder) = &mut holder {
-        if let Some(age) = holder
-            .since()
-            .map(clock::age)
-            .filter(|it| *it >= MIN_SHOWN_AGE)
-        {
-            holder.circumstances_mut().held_for = Some(age);
-        } else if holder.is_shared() && lease.token.mode().is_shared() {
-            holder.circumstances_mut().is_reader = true;
-        }
+    let mut holder = strongest
+        .and_then(|rival| rival.holder.clone())
+        .map(with_age);
+    if let Some(readers) = holder.as_mut().filter(|it| it.is_shared()) {
+        readers.circumstances_mut().is_reader = lease.token.mode().is_shared();
     }
     Error::Contended {
         key: lease.key.clone(),

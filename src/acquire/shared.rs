@@ -80,6 +80,10 @@ impl Acquire {
             return Ok(guard);
         }
         let result = self.read_in_turn(acquire_call, &place, metrics).await;
+        // The readers behind this one can join its lease only while it lasts, which may be no time at all.
+        if result.is_ok() && place.turn.try_lock().is_err() {
+            tokio::task::yield_now().await;
+        }
         result.and_then(|guard| acquire_call.check_still_valid(&guard).map(|()| guard))
     }
 

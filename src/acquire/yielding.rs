@@ -2,6 +2,7 @@
 //! key (PROTOCOL U3). This affects only fairness.
 
 use std::pin::pin;
+use std::sync::Weak;
 use std::time::Duration;
 
 use crate::acquire::call::{AcquireCall, Turn};
@@ -11,6 +12,7 @@ use crate::clock;
 use crate::error::Error;
 use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::ticket::Ticket;
+use crate::node::wait_queue::SavedEntry;
 use crate::proto::node::wait_queue::WaiterProfile;
 use crate::proto::operation::waiting::CallTimes;
 
@@ -28,13 +30,18 @@ impl<'a> AcquireCall<'a> {
     }
 
     pub(super) fn waiter(&self, turn: &Turn, rtt: Duration) -> Box<Waiter<'a>> {
+        let saved = turn.as_ref().map(Ticket::saved_entry).unwrap_or_default();
+        self.waiter_with(saved, rtt)
+    }
+
+    /// Returns a waiter that inherits the place in `saved`, and leaves its own there.
+    pub(super) fn waiter_with(&self, saved: Weak<SavedEntry>, rtt: Duration) -> Box<Waiter<'a>> {
         let is_reader = self.call.is_shared();
         let profile = self.may_queue().then_some(WaiterProfile {
             is_reader,
             rtt,
             permits: None,
         });
-        let saved = turn.as_ref().map(Ticket::saved_entry).unwrap_or_default();
         Box::new(Waiter::new(
             self.key,
             self.times(),

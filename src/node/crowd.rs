@@ -33,6 +33,26 @@ pub struct KeyWaiter {
 }
 
 impl KeyWaiter {
+    /// Describes a queue on a server. A process that has reconnected may have left a place behind, whose name
+    /// soon expires. So each process is listed once for each thing that it wants.
+    #[cfg(feature = "redis")]
+    pub(crate) fn from_queue<'a>(
+        places: impl Iterator<Item = (WaiterId, Option<&'a [u8]>)>,
+    ) -> Vec<Self> {
+        let (mut waiters, mut indexes) = (Vec::<Self>::new(), std::collections::HashMap::new());
+        for (id, name) in places {
+            let waiter = Self::new(id, name);
+            let process = (id >> 64, waiter.is_reader, waiter.permits);
+            let index = *indexes.entry(process).or_insert(waiters.len());
+            match waiters.get_mut(index) {
+                Some(known) if known.waited.is_none() => *known = waiter,
+                Some(_) => {}
+                None => waiters.push(waiter),
+            }
+        }
+        waiters
+    }
+
     /// Describes the waiter `id`, which has stored `name` in the format of a token.
     pub(crate) fn new(id: WaiterId, name: Option<&[u8]>) -> Self {
         let (profile, name) = (WaiterProfile::from_id(id), name.map(Holder::from_stored));
@@ -42,5 +62,22 @@ impl KeyWaiter {
             is_reader: profile.is_reader,
             permits: profile.permits.map(|it| it.weight),
         }
+    }
+}
+
+#[cfg(all(test, feature = "redis"))]
+mod tests {
+    use super::*;
+    use crate::proto::lease::{Token, stamped};
+
+    #[test]
+    fn a_place_that_a_process_has_left_behind_is_not_counted() {
+        let name = Token::new(stamped(0, 1), Some("web-1:7".into())).stored();
+        let id = |process, number| WaiterProfile::default().id(process, number);
+        let places = [(id(1, 1), None), (id(2, 1), None), (id(1, 2), Some(&*name))];
+        let labels = KeyWaiter::from_queue(places.into_iter())
+            .into_iter()
+            .map(|it| it.label);
+        assert_eq!(Vec::from_iter(labels), [Some("web-1:7".into()), None]);
     }
 }

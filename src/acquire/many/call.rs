@@ -5,6 +5,7 @@
 //! busy, one round takes them all.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -15,6 +16,7 @@ use crate::acquire::failure::FailedAttempt;
 use crate::acquire::many::MAX_IN_FLIGHT;
 use crate::acquire::many::guard_set::extend_each;
 use crate::acquire::retry::{Limits, yield_key};
+use crate::acquire::wait::unprompted_retry_delay;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::Guard;
@@ -23,6 +25,7 @@ use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::wait::QueueWait;
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
+use crate::proto::time::Instant;
 
 /// The minimum number of concurrent attempts in a round that follows a busy key. The window shrinks
 /// because every lease beyond the next busy key must be released again.
@@ -155,43 +158,48 @@ impl AcquireAllCall {
         Ok(guard)
     }
 
-    /// Waits to read a key. One such call of the router has a place in the key's queue. The others attempt
-    /// together when it is granted, and once more before their deadlines.
+    /// Waits to read a key. One such call of the router at a time has their place in the key's queue. The others
+    /// attempt together when it is granted. Like any waiter that is not the head, they also attempt now and
+    /// then, and shortly before their deadlines (U5).
     async fn read(&self, key: &Key, mut failed: Box<FailedAttempt>) -> Result<Guard, Error> {
         let (acquire_call, leases) = (self.call_for(key), &self.each.leases);
         let place = leases.shared_keys.get_or_insert(key);
-        let margin = failed.elapsed() + LAST_ATTEMPT_MARGIN;
-        let last_at = self.limits.deadline.map(|end| end - margin);
-        let mut attempts = 1;
+        let saved = place.saved_entry();
+        let (rtt, end) = (
+            failed.elapsed(),
+            self.limits.deadline.unwrap_or(Instant::MAX),
+        );
+        let last_at = end - (rtt + LAST_ATTEMPT_MARGIN).min(end.saturating_since(clock::now()) / 2);
+        let (mut attempts, mut turn) = (1, place.set_turn.try_lock().ok());
         loop {
-            if let Ok(mut granted_at) = place.set_turn.try_lock() {
-                let result = acquire_call.retry(&mut None, failed, None).await;
+            if let Some(mut granted_at) = turn {
+                let waiter = acquire_call.waiter_with(Arc::downgrade(&saved), rtt);
+                let result = acquire_call.retry(&mut None, failed, Some(waiter)).await;
                 return result.inspect(|_| *granted_at = clock::now());
             }
+            let now = clock::now();
+            let until =
+                (now + unprompted_retry_delay()).min(if now < last_at { last_at } else { end });
             let waiting = leases.counters().waiting.enter();
-            let turn = leases
-                .suspended(clock::within(last_at, place.set_turn.lock()))
+            turn = leases
+                .suspended(clock::within(Some(until), place.set_turn.lock()))
                 .await?;
             drop(waiting);
-            let is_last = turn.is_none();
-            // The call ahead has given up.
-            if let Some(mut granted_at) = turn.filter(|it| **it < failed.began) {
-                let result = acquire_call.compete(&mut None).await;
-                return result.inspect(|_| *granted_at = clock::now());
+            if turn.is_none() && until == end {
+                return Err(acquire_call.give_up(attempts, failed.error));
             }
+            // Unless the call ahead has given up, the next one must attempt at once too.
+            turn = turn.filter(|granted_at| **granted_at < failed.began);
             attempts += 1;
-            failed = match acquire_call.attempt(false).await {
-                Ok(won) => return Ok(acquire_call.call.guard(won)),
-                Err(last) if is_last => {
-                    let error = if last.is_less_specific(&self.limits) {
-                        failed.error
-                    } else {
-                        last.error
-                    };
-                    return Err(acquire_call.give_up(attempts, error));
+            match acquire_call.attempt(false).await {
+                Ok(won) => {
+                    turn.iter_mut()
+                        .for_each(|granted_at| **granted_at = clock::now());
+                    return Ok(acquire_call.call.guard(won));
                 }
-                Err(failed) => failed,
-            };
+                Err(last) if last.is_less_specific(&self.limits) => {}
+                Err(last) => failed = last,
+            }
         }
     }
 

@@ -149,6 +149,12 @@ impl ConfigSource {
         matches!(self, Self::File { .. })
     }
 
+    /// Returns the URLs' own `on_data_loss`, which [`Self::complete`] replaces with the cluster's.
+    pub(crate) fn on_data_loss(&self, config: &Config) -> OnDataLoss {
+        let urls = (!self.is_file()).then(|| self.read().ok()).flatten();
+        urls.as_ref().unwrap_or(config).router.on_data_loss
+    }
+
     /// Returns when the file was last changed. A pipe has no such time, because it cannot be read again.
     pub(crate) fn modified(&self) -> Option<SystemTime> {
         let Self::File { path, .. } = self else {

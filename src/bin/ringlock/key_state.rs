@@ -226,7 +226,9 @@ impl KeyState {
         }
         let has_writer = self.waiting.iter().any(|it| !it.is_reader);
         if has_writer && held().any(|it| it.is_shared) {
-            lines.push("new readers wait too, until the writer has had the key".into());
+            lines.push(
+                "unless the writer has died, new readers wait until it has had the key".into(),
+            );
         }
         lines.extend(
             self.queue_error

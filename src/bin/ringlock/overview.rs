@@ -251,7 +251,7 @@ impl<'a> Observer<'a> {
         let (mut nodes, knowledge) = (nodes(snapshot), snapshot.view_state());
         let (time, health, advice) = (
             SystemTime::now(),
-            snapshot.health(config),
+            snapshot.health(config, source.on_data_loss(config)),
             snapshot.advice(config),
         );
         let outages = health.availability.human();

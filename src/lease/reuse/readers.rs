@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::lease::fairness::interest;
 use crate::lease::local_queue::Expires;
 use crate::lease::state::Lease;
+use crate::node::wait_queue::SavedEntry;
 use crate::node::{Interest, Node};
 use crate::proto::lease::{Key, Ttl};
 use crate::proto::time::{Instant, valid_until as end_of};
@@ -59,6 +60,8 @@ pub(crate) struct SharedKey {
     pub(crate) last_error: Mutex<Option<Arc<Error>>>,
     /// Like `turn`, for the calls of `acquire_all`. Has the time when one that held it was last granted.
     pub(crate) set_turn: tokio::sync::Mutex<Instant>,
+    /// Their place in the key's queue between two turns, for as long as any of them waits.
+    saved: Mutex<Weak<SavedEntry>>,
     /// The latest lease without keep-alive (index 0) and with keep-alive (index 1).
     leases: Mutex<[Offer; 2]>,
 }
@@ -115,6 +118,13 @@ pub(crate) struct ReadTerms {
 }
 
 impl SharedKey {
+    pub(crate) fn saved_entry(&self) -> Arc<SavedEntry> {
+        let mut known = self.saved.lock();
+        let saved = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&saved);
+        saved
+    }
+
     /// Joins the current lease if it lasts as long as a new one would. While a writer waits, only
     /// calls that began before the grant may join, so that new readers cannot starve the writer.
     pub(crate) fn join(&self, terms: ReadTerms, now: Instant) -> Option<Arc<Lease>> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use ringlock::{HeldKey, Router};
 use ringlock_test_support::{ARMS, Cluster, KEY, TEST_TIMEOUT, ms};
 
@@ -114,6 +115,62 @@ async fn a_set_with_its_own_schedule_keeps_no_reader_from_a_free_key() {
     drop(written);
     let granted = tokio::time::timeout(TEST_TIMEOUT, queued).await;
     assert!(granted.unwrap().unwrap().is_ok());
+}
+
+#[tokio::test]
+async fn a_set_inherits_the_place_of_one_that_gives_up() {
+    let cluster = Cluster::start(ARMS[0], 1);
+    let holder = process(&cluster, 1, "holder").await;
+    let _written = holder.acquire(KEY).await.unwrap();
+    let readers = process(&cluster, 1, "readers").await;
+    let read = |account: u64| {
+        tokio::spawn(
+            readers
+                .acquire_all([account])
+                .reading([KEY])
+                .wait(WAIT)
+                .into_future(),
+        )
+    };
+    let first = read(1);
+    inspect_until(&holder, KEY, |held| held.queue.len() == 1).await;
+    let (_second, writer) = (read(2), process(&cluster, 1, "writer").await);
+    let _writing = tokio::spawn(writer.acquire(KEY).wait(WAIT).into_future());
+    inspect_until(&holder, KEY, |held| {
+        held.queue.len() == 2 && readers.stats().waiting == 2
+    })
+    .await;
+    first.abort();
+    assert!(first.await.unwrap_err().is_cancelled());
+    let held = inspect_until(&holder, KEY, |held| held.queue.len() == 2).await;
+    assert_eq!(held.queue[0].label.as_deref(), Some("readers"));
+}
+
+#[tokio::test]
+async fn readers_that_have_waited_share_one_lease_however_briefly_they_hold_it() {
+    let cluster = Cluster::start(ARMS[1], 1);
+    let written = process(&cluster, 1, "writer")
+        .await
+        .acquire(KEY)
+        .await
+        .unwrap();
+    let readers = process(&cluster, 1, "readers").await;
+    let read = |_| {
+        tokio::spawn(
+            readers
+                .acquire(KEY)
+                .shared()
+                .wait(WAIT)
+                .into_future()
+                .map_ok(drop),
+        )
+    };
+    let calls: Vec<_> = (0..20).map(read).collect();
+    inspect_until(&readers, KEY, |_| readers.stats().waiting == 20).await;
+    drop(written);
+    let reads = futures_util::future::try_join_all(calls).await.unwrap();
+    assert!(reads.iter().all(Result::is_ok), "{reads:?}");
+    assert_eq!(readers.stats().granted, 1);
 }
 
 #[tokio::test]

@@ -116,6 +116,21 @@ fn status_and_exec_agree_on_the_settings_of_a_url() {
 }
 
 #[test]
+fn status_fails_unless_the_url_accepts_that_its_cluster_continues() {
+    let testbed = Testbed::new(1, 1);
+    let url = &testbed.urls()[0];
+    let continuing = &format!("{url}?on_data_loss=continue");
+    assert_eq!(
+        testbed
+            .run(&["--nodes", continuing, "exec", "k", "--", "true"])
+            .code,
+        0
+    );
+    let codes = [continuing, url].map(|it| testbed.run(&["--nodes", it, "status"]).code);
+    assert_eq!(codes, [0, 4]);
+}
+
+#[test]
 fn a_server_with_paused_writes_is_not_dead() {
     let testbed = Testbed::new(1, 1);
     testbed.init();

@@ -205,7 +205,9 @@ impl ClusterSnapshot<'_> {
         };
         advice.lost = lost_among(self, view.members());
         if self.view.is_some() && self.poll().can_vote(view) {
-            advice.is_automatic = self.health(config).needs_no_action;
+            advice.is_automatic = self
+                .health(config, config.router.on_data_loss)
+                .needs_no_action;
             self.add_repairs(view, &mut advice);
             advice.add_removal(view);
             advice.replacement = replacement(self, view, &advice.lost);

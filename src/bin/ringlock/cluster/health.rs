@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ringlock::{Config, NodeErrorKind};
+use ringlock::{Config, NodeErrorKind, OnDataLoss};
 use ringlock_proto::membership::decision::{Decision, Refusal, UnsafeSetup};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::quorum::majority;
@@ -24,8 +24,8 @@ pub(crate) struct Health {
 }
 
 impl ClusterSnapshot<'_> {
-    /// Assesses the cluster for processes that use `config`.
-    pub(crate) fn health(&self, config: &Config) -> Health {
+    /// Assesses the cluster for processes that use `config`, and have chosen `on_data_loss`.
+    pub(crate) fn health(&self, config: &Config, on_data_loss: OnDataLoss) -> Health {
         let Some(view) = &self.view else {
             let mut availability = Availability::unknown(self.summary_without_view());
             availability.summary.extend(self.caveat(config));
@@ -51,7 +51,10 @@ impl ClusterSnapshot<'_> {
         }
         let mut availability = Availability::new(view, &unavailable, &silent);
         let mut warnings = self.unrecorded_moves();
-        let (refusal, caveat) = (self.connect_refusal(config), self.caveat(config));
+        let (refusal, caveat) = (
+            self.connect_refusal(config, on_data_loss),
+            self.caveat(config),
+        );
         if !availability.is_stopped() && refusal.is_none() {
             warnings.extend(last_margin(view, unavailable.len(), silent.len()));
         }
@@ -81,10 +84,10 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Returns the summary if a member or a setting makes every connect fail.
-    fn connect_refusal(&self, config: &Config) -> Option<String> {
+    fn connect_refusal(&self, config: &Config, on_data_loss: OnDataLoss) -> Option<String> {
         let refusal = match self.decision(config) {
             Decision::Refuse(refusal) => refusal,
-            _ => Refusal::Setup(self.unsafe_setup(config)?),
+            _ => Refusal::Setup(self.unsafe_setup(config, on_data_loss)?),
         };
         let why = match refusal {
             Refusal::Unusable((name, error)) if error.kind() == NodeErrorKind::Denied => {
@@ -105,15 +108,21 @@ impl ClusterSnapshot<'_> {
     }
 
     /// Returns the setting for which a process is refused after it has found the view.
-    fn unsafe_setup(&self, config: &Config) -> Option<UnsafeSetup> {
+    fn unsafe_setup(&self, config: &Config, on_data_loss: OnDataLoss) -> Option<UnsafeSetup> {
         let view = self.view.as_ref()?;
+        if !on_data_loss.accepts(view.on_data_loss()) {
+            return Some(UnsafeSetup {
+                problem: "on_data_loss is \"continue\" in the cluster, but not here".into(),
+                remedy: "set it here too if a key may have two holders after a data loss, or else apply `ringlock plan on-data-loss wait`".into(),
+            });
+        }
         let served = view.target().replicas;
         let required = config.with_url_settings(view.target().clone()).replicas;
         if required > served {
             return Some(UnsafeSetup {
                 problem: format!("replicas is {served} in the cluster and {required} here"),
                 remedy: format!(
-                    "apply `ringlock plan replicas {required}`, or set replicas={served} here"
+                    "set replicas={served} here, or change the cluster with `ringlock plan`"
                 ),
             });
         }

@@ -30,7 +30,8 @@ const MAX_SAMPLE_TIME: Duration = Duration::from_secs(60);
 /// Show the state of each node, and the commands that repair the cluster.
 ///
 /// The command exits with 0 only if every node is serving and stores all renewed leases, no change
-/// is in progress, and the configuration lists the cluster's nodes and can connect.
+/// is in progress, and the configuration lists the cluster's nodes and can connect. A list of URLs
+/// need not have all nodes here.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Sample the servers briefly to find nodes with more than their share of the load, and
@@ -197,7 +198,7 @@ pub(crate) async fn run(
     let nodes = nodes(&snapshot);
     let unconfigured = snapshot.unconfigured();
     let shortfall = shortfall(config, &snapshot);
-    let health = snapshot.health(config);
+    let health = snapshot.health(config, source.on_data_loss(config));
     let meaning = health.availability.human();
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());

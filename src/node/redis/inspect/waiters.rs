@@ -31,15 +31,15 @@ impl Inspector<'_> {
             };
             let names = self.ask(write, ids().count()).await?;
             let mut names = Replies::new(&names);
-            let mut waiter = |id: &&[u8]| {
+            let mut place = |id: &&[u8]| {
                 let name = names.bulk();
-                Some(KeyWaiter::new(parse_id(id)?, name))
+                Some((parse_id(id)?, name))
             };
-            all.extend(
-                queues
-                    .iter()
-                    .map(|ids| ids.iter().flatten().filter_map(&mut waiter).collect()),
-            );
+            for ids in &queues {
+                all.push(KeyWaiter::from_queue(
+                    ids.iter().flatten().filter_map(&mut place),
+                ));
+            }
         }
         Ok(all)
     }

@@ -385,9 +385,9 @@ fn parse_crowd(mut reply: Replies<'_>) -> Option<Crowd> {
         .map(|(token, left)| (Holder::from_stored(token), left));
     let ids = reply.bulks()?;
     let names = reply.bulks()?;
-    let waiter = |(id, name): (Option<&[u8]>, _)| Some(KeyWaiter::new(parse_id(id?)?, name));
+    let place = |(id, name): (Option<&[u8]>, _)| Some((parse_id(id?)?, name));
     Some(Crowd {
         readers: readers.collect(),
-        waiters: ids.into_iter().zip(names).filter_map(waiter).collect(),
+        waiters: KeyWaiter::from_queue(ids.into_iter().zip(names).filter_map(place)),
     })
 }
