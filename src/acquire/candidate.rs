@@ -18,9 +18,9 @@ use crate::telemetry::metrics::LockKind;
 const MAX_INTENT_TTL: Duration = Duration::from_secs(1);
 
 impl Acquire {
-    pub(super) fn holder_label(&self) -> Option<&str> {
+    pub(super) fn holder_label(&self) -> &Option<Arc<str>> {
         let own = self.rare().label.as_ref();
-        own.unwrap_or(&self.leases.defaults.label).as_deref()
+        own.unwrap_or(&self.leases.defaults.label)
     }
 
     /// Returns the kind of a call for a lock.
@@ -36,9 +36,8 @@ impl Acquire {
 
     /// Returns the holder's label, followed by its note if it has one.
     pub(super) fn holder_text(&self) -> Cow<'_, Option<Arc<str>>> {
-        let rare = self.rare();
-        let label = rare.label.as_ref().unwrap_or(&self.leases.defaults.label);
-        match &rare.note {
+        let label = self.holder_label();
+        match &self.rare().note {
             Some(note) => Cow::Owned(with_note(label.as_deref(), note)),
             None => Cow::Borrowed(label),
         }

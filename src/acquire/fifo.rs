@@ -123,7 +123,7 @@ impl<'a> Waiter<'a> {
             permits: None,
             is_racing: false,
             life: settings.leases.lifecycle(),
-            label: settings.holder_label(),
+            label: settings.holder_label().as_deref(),
             profile,
             entry: inherited.filter(|_| profile.is_some()),
             rejoin: None,

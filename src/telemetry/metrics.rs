@@ -31,8 +31,8 @@ pub(crate) enum LockKind {
     Election,
 }
 
-/// Registers one handle for each value of the last label of `metric`. `node` is the value of the
-/// `node` label, if the metric has one.
+/// Registers one handle for each value of the last label of `metric`. `first` is the label before
+/// it, if the metric has two.
 fn each<T, const N: usize>(
     metric: &Metric,
     first: Option<(&'static str, &str)>,
@@ -49,7 +49,7 @@ fn each<T, const N: usize>(
 /// The router metrics that have no counterpart in `Stats`.
 #[derive(Debug)]
 pub(crate) struct RouterMeter {
-    /// One for each [`Outcome`].
+    /// One for each [`LockKind`] and [`Outcome`].
     pub(super) acquires: [[CounterHandle; 6]; 4],
     pub(super) wait: [HistogramHandle; 4],
     hold: [HistogramHandle; 4],
@@ -162,24 +162,17 @@ struct NodeParts {
 impl NodeMeter {
     /// Registers the metrics of the named node.
     pub(crate) fn new(node: &str) -> Self {
+        let label = ("node", node);
         let parts = || NodeParts {
-            states: each(
-                &metric_names::NODE_STATE,
-                Some(("node", node)),
-                GaugeHandle::new,
-            ),
-            failed_over: GaugeHandle::new(&metric_names::NODE_FAILED_OVER, &[("node", node)]),
+            states: each(&metric_names::NODE_STATE, Some(label), GaugeHandle::new),
+            failed_over: GaugeHandle::new(&metric_names::NODE_FAILED_OVER, &[label]),
             requests: each(
                 &metric_names::NODE_REQUESTS,
-                Some(("node", node)),
+                Some(label),
                 CounterHandle::new,
             ),
-            errors: each(
-                &metric_names::NODE_ERRORS,
-                Some(("node", node)),
-                CounterHandle::new,
-            ),
-            round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[("node", node)]),
+            errors: each(&metric_names::NODE_ERRORS, Some(label), CounterHandle::new),
+            round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[label]),
         };
         Self {
             parts: METRICS_ENABLED.then(parts).map(Arc::new),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use ringlock::Key;
-use ringlock::unstable::node::redis::inspect::{Cursor, Entry, Sampled};
+use ringlock::unstable::node::redis::inspect::{Cursor, Entry, KeyKind};
 use serde::Serialize;
 
 use crate::cluster::ClusterSnapshot;
@@ -72,7 +72,7 @@ pub(crate) struct FollowedKeys {
     /// The total number of keys tracked so far.
     pub(crate) total: usize,
     /// Each node's scan cursor for the next sample.
-    cursors: BTreeMap<(String, Sampled), Cursor>,
+    cursors: BTreeMap<(String, KeyKind), Cursor>,
     /// Why the last poll could not read the keys of some nodes.
     pub(crate) problems: Vec<String>,
 }
@@ -92,7 +92,7 @@ impl FollowedKeys {
     pub(crate) async fn poll(&mut self, snapshot: &mut ClusterSnapshot<'_>) {
         self.make_room();
         self.problems.clear();
-        self.sample(snapshot, Sampled::Queues, self.most + MAX_AWAITED_KEYS)
+        self.sample(snapshot, KeyKind::Queues, self.most + MAX_AWAITED_KEYS)
             .await;
         if snapshot
             .view
@@ -102,12 +102,12 @@ impl FollowedKeys {
             // Half of the room stays for locks.
             self.sample(
                 snapshot,
-                Sampled::Permits,
+                KeyKind::Permits,
                 self.most.midpoint(self.traces.len()),
             )
             .await;
         }
-        self.sample(snapshot, Sampled::Locks, self.most).await;
+        self.sample(snapshot, KeyKind::Locks, self.most).await;
         let keys: Vec<Key> = self.traces.keys().cloned().collect();
         let awaited = self.traces.iter().filter(|it| it.1.has_queue);
         let awaited: Vec<Key> = awaited.map(|it| it.0.clone()).collect();
@@ -151,7 +151,7 @@ impl FollowedKeys {
     }
 
     /// Fills the sample up to `total` keys, with the same number of a `kind` from each node.
-    async fn sample(&mut self, snapshot: &mut ClusterSnapshot<'_>, kind: Sampled, total: usize) {
+    async fn sample(&mut self, snapshot: &mut ClusterSnapshot<'_>, kind: KeyKind, total: usize) {
         let room = total.saturating_sub(self.traces.len());
         if room == 0 {
             return;
@@ -181,21 +181,24 @@ impl FollowedKeys {
             self.cursors.insert(place, next);
             let (before, end) = (self.traces.len(), total.min(self.traces.len() + max));
             for key in keys.iter().map(subject) {
-                let semaphores = self.traces.keys().filter(|it| it.as_permit().is_some());
-                let permits = || {
-                    semaphores
-                        .filter_map(|it| snapshot.permit_limit(it))
-                        .map(usize::from)
-                        .sum::<usize>()
-                };
-                if self.traces.len() >= end || kind == Sampled::Permits && permits() >= MAX_PERMITS
+                if self.traces.len() >= end
+                    || kind == KeyKind::Permits && self.permits(snapshot) >= MAX_PERMITS
                 {
                     break;
                 }
-                self.traces.entry(key).or_default().has_queue |= kind == Sampled::Queues;
+                self.traces.entry(key).or_default().has_queue |= kind == KeyKind::Queues;
             }
             self.total += self.traces.len() - before;
         }
+    }
+
+    /// Returns how many permits a poll reads.
+    fn permits(&self, snapshot: &ClusterSnapshot<'_>) -> usize {
+        let semaphores = self.traces.keys().filter(|it| it.as_permit().is_some());
+        semaphores
+            .filter_map(|it| snapshot.permit_limit(it))
+            .map(usize::from)
+            .sum()
     }
 
     /// Returns each key's statistics: first by waiters, then by holder changes, then by age.

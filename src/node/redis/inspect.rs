@@ -42,8 +42,8 @@ mod server;
 mod waiters;
 
 pub use self::facts::Facts;
-pub use self::pulse::{Cursor, Pulse, Sampled};
-pub use self::scan::{MAX_SCAN_ROUNDS, Scan};
+pub use self::pulse::{Cursor, Pulse};
+pub use self::scan::{KeyKind, MAX_SCAN_ROUNDS, Scan};
 pub use self::server::{Credentials, Server};
 pub use crate::node::redis::connection::server_info::EVICTION_CHOICES;
 
@@ -596,8 +596,9 @@ pub enum Found {
     Free,
     /// The key holds an exclusive lock.
     Held(Entry),
-    /// The key holds a shared lock, and these are up to [`MAX_LISTED`](crate::node::crowd::MAX_LISTED) of its readers. The list is
-    /// empty if the readers have left and the key is reserved for a waiting writer.
+    /// The key holds a shared lock, and these are its readers, up to
+    /// [`MAX_LISTED`](crate::node::crowd::MAX_LISTED). The list is empty if the readers have left
+    /// and the key is reserved for a waiting writer.
     Shared(Vec<Entry>),
     /// The key holds a value that is not a lock. Under a custom key prefix, that is any value that
     /// ringlock did not write.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
-use ringlock::{HeldKey, Router};
+use ringlock::{Guard, HeldKey, Router};
 use ringlock_test_support::{ARMS, Cluster, KEY, TEST_TIMEOUT, ms};
 
 const WAIT: Duration = Duration::from_secs(60);
@@ -15,6 +15,11 @@ async fn process(cluster: &Cluster, replicas: usize, label: &str) -> Router {
         .configure(|it| it.router.label = Some(label.into()));
     let builder = builder.permits("api/", 3);
     builder.connect().await.unwrap()
+}
+
+async fn write_elsewhere(cluster: &Cluster) -> Guard {
+    let writer = process(cluster, 1, "writer").await;
+    writer.acquire(KEY).await.unwrap()
 }
 
 async fn inspect_until(router: &Router, key: &str, is_done: impl Fn(&HeldKey) -> bool) -> HeldKey {
@@ -101,11 +106,7 @@ async fn a_semaphore_shows_its_permits_and_what_the_waiters_need() {
 #[tokio::test]
 async fn a_set_with_its_own_schedule_keeps_no_reader_from_a_free_key() {
     let cluster = Cluster::start(ARMS[0], 1);
-    let written = process(&cluster, 1, "writer")
-        .await
-        .acquire(KEY)
-        .await
-        .unwrap();
+    let written = write_elsewhere(&cluster).await;
     let readers = process(&cluster, 1, "readers").await;
     let read = |account: u64| readers.acquire_all([account]).reading([KEY]).wait(WAIT);
     let _polling = tokio::spawn(read(1).retry_delay(WAIT / 2).into_future());
@@ -149,11 +150,7 @@ async fn a_set_inherits_the_place_of_one_that_gives_up() {
 #[tokio::test]
 async fn readers_that_have_waited_share_one_lease_however_briefly_they_hold_it() {
     let cluster = Cluster::start(ARMS[1], 1);
-    let written = process(&cluster, 1, "writer")
-        .await
-        .acquire(KEY)
-        .await
-        .unwrap();
+    let written = write_elsewhere(&cluster).await;
     let readers = process(&cluster, 1, "readers").await;
     let read = |_| {
         tokio::spawn(

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use super::scan::{ANY, page, pattern};
+use super::scan::{ANY, KeyKind, page};
 use super::{Inspector, text, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::{Replies, Value};
@@ -35,17 +35,6 @@ pub struct Pulse {
     /// The number of keys under client tracking: those that routers wait for, and any that other
     /// applications track.
     pub watched: Option<u64>,
-}
-
-/// What a sample looks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Sampled {
-    /// Exclusive and shared locks.
-    Locks,
-    /// Permits that are in use.
-    Permits,
-    /// Keys that have a wait queue.
-    Queues,
 }
 
 /// The SCAN cursor at which the next sample continues.
@@ -118,26 +107,17 @@ impl Inspector<'_> {
     /// A dropped call changes nothing on the server.
     pub async fn sample(
         &mut self,
-        kind: Sampled,
+        kind: KeyKind,
         from: Cursor,
         max: usize,
     ) -> Result<(Vec<Key>, Cursor), NodeError> {
         let server = self.server;
-        let prefix = match kind {
-            Sampled::Locks => server.key_prefix().to_vec(),
-            Sampled::Permits => server.permit_prefix(),
-            Sampled::Queues => server.state("q:"),
-        };
-        let key = |name: &[u8]| match kind {
-            Sampled::Queues => server.queued_key(name),
-            _ => server.key(name),
-        };
-        let pattern = pattern(&prefix, b"");
+        let pattern = kind.pattern(server, b"");
         let (mut keys, mut cursor) = (Vec::new(), from.0);
         for _ in 0..SAMPLE_ROUNDS {
             let answer = self.page(&cursor, &pattern, ANY).await?;
             let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
-            keys.extend(names.into_iter().filter_map(key));
+            keys.extend(names.into_iter().filter_map(|it| kind.key(server, it)));
             cursor = next.to_vec();
             if keys.len() >= max || cursor == b"0" {
                 break;

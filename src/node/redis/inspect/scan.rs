@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::node::redis::inspect::{Found, Inspector, unexpected_reply};
+use crate::node::redis::inspect::{Found, Inspector, Server, unexpected_reply};
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
 use crate::node::redis::resp::parser::{Replies, Value};
@@ -21,6 +21,36 @@ const READERS: &[u8] = b"zset";
 
 /// No type filter.
 pub(super) const ANY: &[u8] = b"";
+
+/// What a scan or a sample looks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeyKind {
+    /// Exclusive and shared locks.
+    Locks,
+    /// Permits that are in use.
+    Permits,
+    /// Keys that have a wait queue.
+    Queues,
+}
+
+impl KeyKind {
+    /// Returns the SCAN pattern for the keys of this kind that start with `prefix`.
+    pub(super) fn pattern(self, server: &Server, prefix: &[u8]) -> Vec<u8> {
+        match self {
+            Self::Locks => pattern(server.key_prefix(), prefix),
+            Self::Permits => pattern(&server.permit_prefix(), prefix),
+            Self::Queues => pattern(&server.queue_prefix(), prefix),
+        }
+    }
+
+    /// Converts a `name` that matches the pattern to its key.
+    pub(super) fn key(self, server: &Server, name: &[u8]) -> Option<Key> {
+        match self {
+            Self::Locks | Self::Permits => server.key(name),
+            Self::Queues => server.queued_key(name),
+        }
+    }
+}
 
 /// The result of a scan of a server.
 #[derive(Clone, Debug)]
@@ -48,6 +78,7 @@ impl Scan {
 /// The filter and position of a scan.
 #[derive(Clone, Debug)]
 struct Search {
+    kind: KeyKind,
     pattern: Vec<u8>,
     /// The Redis types that remain to be scanned, starting with the current one.
     types: &'static [&'static [u8]],
@@ -68,15 +99,14 @@ impl Inspector<'_> {
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
     pub async fn scan(&mut self, prefix: &[u8], max: usize) -> Result<Scan, NodeError> {
-        let own = self.server.key_prefix();
         // Any key under the key prefix is a lock or blocks one, so skip the type filter. Each type
         // would need its own pass, at about a second per million keys.
-        let types: &[&[u8]] = if own.is_empty() {
+        let types: &[&[u8]] = if self.server.key_prefix().is_empty() {
             &[LOCKS, READERS]
         } else {
             &[ANY]
         };
-        self.scan_names(pattern(own, prefix), types, max).await
+        self.scan_names(KeyKind::Locks, prefix, types, max).await
     }
 
     /// Returns up to `most` held permits of the semaphores whose keys start with `prefix`.
@@ -87,14 +117,13 @@ impl Inspector<'_> {
     /// # Cancel safety
     /// A dropped call changes nothing on the server.
     pub async fn scan_permits(&mut self, prefix: &[u8], max: usize) -> Result<Scan, NodeError> {
-        let pattern = pattern(&self.server.permit_prefix(), prefix);
-        self.scan_names(pattern, &[LOCKS], max).await
+        self.scan_names(KeyKind::Permits, prefix, &[LOCKS], max)
+            .await
     }
 
     /// Returns up to `max` keys that start with `prefix` and have a wait queue.
     pub async fn scan_queues(&mut self, prefix: &[u8], max: usize) -> Result<Scan, NodeError> {
-        let pattern = pattern(&self.server.state("q:"), prefix);
-        self.scan_names(pattern, &[ANY], max).await
+        self.scan_names(KeyKind::Queues, prefix, &[ANY], max).await
     }
 
     /// Resumes an unfinished scan, with the same limit on SCAN commands.
@@ -120,17 +149,17 @@ impl Inspector<'_> {
             let (next, names) = page(&answer).ok_or_else(|| unexpected_reply(&answer, "SCAN"))?;
             // Reading a hundred values takes about as long as a round.
             rounds += 1 + usize::from(self.server.may_have_data()) * names.len() / 100;
-            if search
-                .pattern
-                .starts_with(&escaped(&self.server.state("q:")))
-            {
-                keys.extend(names.iter().filter_map(|name| self.server.queued_key(name)));
-            }
-            let listed = names.into_iter().filter_map(|name| self.server.key(name));
-            keys.extend(
-                self.without_data(listed.collect(), &mut has_denied_keys, &mut skipped_entries)
-                    .await?,
-            );
+            let listed = names
+                .into_iter()
+                .filter_map(|name| search.kind.key(self.server, name));
+            let listed = listed.collect();
+            keys.extend(match search.kind {
+                KeyKind::Queues => listed,
+                KeyKind::Locks | KeyKind::Permits => {
+                    self.without_data(listed, &mut has_denied_keys, &mut skipped_entries)
+                        .await?
+                }
+            });
             if next == b"0" {
                 search.types = others;
             }
@@ -186,15 +215,17 @@ impl Inspector<'_> {
         Ok(locks.map(|(key, _)| key).collect())
     }
 
-    /// Scans for names that match `pattern`, whose values have one of these types.
+    /// Scans for keys of a `kind` that start with `prefix`, whose values have one of these types.
     async fn scan_names(
         &mut self,
-        pattern: Vec<u8>,
+        kind: KeyKind,
+        prefix: &[u8],
         types: &'static [&'static [u8]],
         max: usize,
     ) -> Result<Scan, NodeError> {
         let search = Search {
-            pattern,
+            kind,
+            pattern: kind.pattern(self.server, prefix),
             types,
             cursor: b"0".to_vec(),
             most: max,
@@ -226,7 +257,7 @@ impl Inspector<'_> {
 }
 
 /// Returns the MATCH pattern for Redis keys that start with `kind` followed by `prefix`.
-pub(super) fn pattern(kind: &[u8], prefix: &[u8]) -> Vec<u8> {
+fn pattern(kind: &[u8], prefix: &[u8]) -> Vec<u8> {
     [&escaped(kind), &*escaped(prefix), b"*"].concat()
 }
 

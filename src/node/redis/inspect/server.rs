@@ -238,6 +238,10 @@ impl Server {
         permit_names(&self.options.namespace)
     }
 
+    pub(crate) fn queue_prefix(&self) -> Vec<u8> {
+        self.state("q:")
+    }
+
     /// Converts the Redis key `name` to a lock key. Returns `None` if it is ringlock's internal
     /// state or not a valid lock key.
     pub(crate) fn key(&self, name: &[u8]) -> Option<Key> {
@@ -250,7 +254,7 @@ impl Server {
 
     /// Returns the key whose wait queue is `name`.
     pub(crate) fn queued_key(&self, name: &[u8]) -> Option<Key> {
-        let key = name.strip_prefix(&*self.state("q:"))?;
+        let key = name.strip_prefix(&*self.queue_prefix())?;
         match key.strip_suffix(b"#*") {
             Some(semaphore) => Some(Key::new(semaphore).ok()?.permit(Permit::Any)),
             None => Key::new(key).ok(),

@@ -12,7 +12,7 @@ impl Inspector<'_> {
     /// Returns the wait queue of each of `keys`, in the same order. That of a semaphore belongs to its
     /// [`Permit::Any`](crate::proto::lease::Permit::Any).
     pub async fn waiters(&mut self, keys: &[Key]) -> Result<Vec<Vec<KeyWaiter>>, NodeError> {
-        let (queue_prefix, name_prefix) = (self.server.state("q:"), self.server.state("n:"));
+        let (queue_prefix, name_prefix) = (self.server.queue_prefix(), self.server.state("n:"));
         let (last, mut all) = ((MAX_LISTED - 1).to_string(), Vec::new());
         for keys in keys.chunks(MAX_BATCH_KEYS) {
             let write = |out: &mut Vec<u8>| {

@@ -303,7 +303,6 @@ impl Tracker {
         false
     }
 
-    /// Changes the queues, and has the resulting commands sent.
     /// Asks for the readers and the wait queue of `key`. The channel closes if the server cannot tell.
     pub(crate) fn crowd(&self, key: &Key, is_shared: bool) -> Option<mpsc::Receiver<Crowd>> {
         if self.origin.is_forked_child() || !self.state.lock().can_queue() {
@@ -316,6 +315,7 @@ impl Tracker {
         Some(answer)
     }
 
+    /// Changes the queues, and has the resulting commands sent.
     fn update_queues(&self, update: impl FnOnce(&mut Queues)) {
         // A forked child shares neither the connection nor the places of its parent.
         if !self.origin.is_forked_child() {

@@ -200,18 +200,14 @@ fn host(request: &Request<Incoming>) -> Option<Authority> {
     Authority::try_from(host.as_bytes()).ok()
 }
 
-fn whole(kind: &'static str, content: impl Into<Bytes>) -> Response<Body> {
-    respond(kind, Full::new(content.into()))
-}
-
 fn refuse(status: StatusCode, text: &'static str) -> Response<Body> {
     let mut answer = whole("text/plain; charset=utf-8", text);
     *answer.status_mut() = status;
     answer
 }
 
-fn respond(kind: &'static str, body: Body) -> Response<Body> {
-    let mut answer = Response::new(body);
+fn whole(kind: &'static str, content: impl Into<Bytes>) -> Response<Body> {
+    let mut answer = Response::new(Full::new(content.into()));
     let kind = HeaderValue::from_static(kind);
     answer.headers_mut().insert(header::CONTENT_TYPE, kind);
     answer
