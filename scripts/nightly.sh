@@ -11,7 +11,8 @@ cd "$(dirname "$0")/.."
 . scripts/filters.sh
 
 stages=(
-  minimum-rust features fuzz-targets metrics-version coexistence platforms installs
+  minimum-rust oldest-dependencies newest-dependencies features fuzz-targets metrics-version
+  coexistence platforms installs
   repetitions least-privilege documents object-store default-times healthy-pairs rolling-restarts health
   benches data-loss instructions lone simulation recovery torture slewed-clocks deployments tla model
 )
@@ -24,6 +25,21 @@ stage_minimum-rust() {
     export RUSTUP_TOOLCHAIN=$version
   fi
   CARGO_TARGET_DIR=target/minimum-rust cargo check --locked --package ringlock --package ringlock-bench --all-features
+}
+
+# Cargo keeps whatever version an application has locked, as long as ours allow it. The variable lets stable
+# cargo take the option.
+stage_oldest-dependencies() { check_resolved env RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions; }
+
+stage_newest-dependencies() { check_resolved cargo generate-lockfile; }
+
+# check_resolved COMMAND...: the library must build without a warning, with the lock file that the command writes.
+check_resolved() {
+  export CARGO_TARGET_DIR=$PWD/target/dependencies CARGO_BUILD_WARNINGS=deny
+  export CARGO_RESOLVER_LOCKFILE_PATH=$CARGO_TARGET_DIR/Cargo.lock
+  "$@"
+  cargo check --locked --package ringlock
+  cargo check --locked --package ringlock --all-features
 }
 
 # Each feature alone, as a user's project has it.
@@ -41,7 +57,7 @@ stage_fuzz-targets() {
 # An exporter for a newer `metrics` than the library reports to shows nothing.
 stage_metrics-version() {
   newest=$(cd / && cargo info metrics | sed -n 's/^version: \([0-9]*\.[0-9]*\).*/\1/p')
-  grep -q "^metrics.* = .*\"$newest\"" Cargo.toml ||
+  grep -q "^metrics.* = .*\"${newest}[.\"]" Cargo.toml ||
     { echo "metrics $newest is out: src/telemetry/handles.rs must report to it too" >&2; return 1; }
 }
 

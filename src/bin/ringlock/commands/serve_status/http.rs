@@ -158,7 +158,7 @@ impl Site {
         let content = Arc::clone(&self.pages.borrow());
         match uri.path() {
             "/" => whole(HTML, content.page(search.as_ref())),
-            "/main" => whole(HTML, content.main(search.as_ref(), &ring).0),
+            "/main" => whole(HTML, content.main(search.as_ref(), &ring).into_string()),
             "/status.json" => whole("application/json", content.json.clone()),
             "/page.css" => whole("text/css", include_str!("page.css")),
             "/page.js" => whole("text/javascript", include_str!("page.js")),

@@ -1,6 +1,6 @@
 //! Renders the page's keys: the sample, and the result of a search.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 use crate::key_state::KeyState;
@@ -14,7 +14,7 @@ pub(super) struct Search {
     pub(super) found: LookedUp,
 }
 
-pub(super) fn search_result(search: &Search) -> Markup {
+pub(super) fn search_result(search: &Search) -> Html {
     let LookedUp { states, problems } = &search.found;
     html! {
         section #found {
@@ -30,7 +30,7 @@ pub(super) fn search_result(search: &Search) -> Markup {
     }
 }
 
-fn holders(state: &KeyState) -> Markup {
+fn holders(state: &KeyState) -> Html {
     html! {
         table {
             thead { tr { th { "holder" } th.number { "held" } th.number { "left" } th { "on" } } }
@@ -49,7 +49,7 @@ fn holders(state: &KeyState) -> Markup {
     }
 }
 
-pub(super) fn sample(overview: &Overview) -> Markup {
+pub(super) fn sample(overview: &Overview) -> Html {
     html! {
         h2 { "Keys" }
         @for problem in &overview.key_problems { p.waits { "Keys could not be read from " (problem) } }

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use hyper::body::Bytes;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::keys::{self, Search};
@@ -16,7 +16,7 @@ use crate::overview::{Change, Node, Overview};
 /// The page and its data at one moment.
 pub(super) struct Content {
     overview: Option<Overview>,
-    ring: Markup,
+    ring: Html,
     /// A ring has thousands of arcs, and changes rarely. `page.js` keeps the one that it has, and sends its id.
     ring_id: String,
     polled_at: Instant,
@@ -39,7 +39,7 @@ impl Content {
     pub(super) fn from_overview(overview: Overview, every: Duration) -> Self {
         let ring = ring(&overview);
         Self {
-            ring_id: xxh3_64(ring.0.as_bytes()).to_string(),
+            ring_id: xxh3_64(ring.clone().into_string().as_bytes()).to_string(),
             ring,
             // Serializing these fields cannot fail.
             json: serde_json::to_vec(&overview).unwrap_or_default().into(),
@@ -80,7 +80,7 @@ impl Content {
     }
 
     /// Renders the element `main` for a client that has the ring with this id.
-    pub(super) fn main(&self, search: Option<&Search>, known_ring: &[u8]) -> Markup {
+    pub(super) fn main(&self, search: Option<&Search>, known_ring: &[u8]) -> Html {
         let title = match &self.overview {
             Some(overview) if overview.is_degraded => format!("⚠ {} – ringlock", overview.summary),
             _ => "ringlock".into(),
@@ -93,7 +93,7 @@ impl Content {
                     div { @if let Some(search) = search { (keys::search_result(search)) } }
                     div { @if let Some(change) = &overview.change { (change_section(change)) } }
                     section.ring {
-                        @if known_ring == self.ring_id.as_bytes() && !self.ring.0.is_empty() { svg #ring {} } @else { (self.ring) }
+                        @if known_ring == self.ring_id.as_bytes() && overview.served.is_some() { svg #ring {} } @else { (self.ring) }
                         dl { @for (name, figure) in overview.totals() {
                             div { dt { (name) } dd { (figure) } }
                         } }
@@ -112,7 +112,7 @@ impl Content {
 }
 
 /// Renders what `status` says above and below its table.
-fn verdict(overview: &Overview) -> Markup {
+fn verdict(overview: &Overview) -> Html {
     let are_all_serving = overview
         .nodes
         .iter()
@@ -136,7 +136,7 @@ fn verdict(overview: &Overview) -> Markup {
     }
 }
 
-fn change_section(change: &Change) -> Markup {
+fn change_section(change: &Change) -> Html {
     html! {
         section.change {
             h2 { "Change since epoch " (change.joint.since) }
@@ -153,7 +153,7 @@ fn change_section(change: &Change) -> Markup {
 }
 
 /// Renders the ring with each node's arcs in its color, or in gray if the node is not serving.
-fn ring(overview: &Overview) -> Markup {
+fn ring(overview: &Overview) -> Html {
     let Some(view) = &overview.served else {
         return html! {};
     };
@@ -189,7 +189,7 @@ fn ring(overview: &Overview) -> Markup {
     }
 }
 
-fn nodes_table(overview: &Overview) -> Markup {
+fn nodes_table(overview: &Overview) -> Html {
     let swatch = |node: &Node| {
         let view = overview.served.as_ref()?;
         let index = view.index_of(&node.load.node)?.get();
