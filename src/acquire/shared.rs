@@ -17,6 +17,7 @@ use crate::lease::reuse::readers::{ReadTerms, SharedKey};
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 use crate::proto::lease_record::state::LeaseState;
+use crate::runtime::wake;
 use crate::telemetry::stats::CallMetrics;
 
 impl Acquire {
@@ -82,7 +83,7 @@ impl Acquire {
         let result = self.read_in_turn(acquire_call, &place, metrics).await;
         // The readers behind this one can join its lease only while it lasts, which may be no time at all.
         if result.is_ok() && place.turn.try_lock().is_err() {
-            tokio::task::yield_now().await;
+            wake::requeue().await;
         }
         result.and_then(|guard| acquire_call.check_still_valid(&guard).map(|()| guard))
     }

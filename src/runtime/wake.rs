@@ -224,19 +224,25 @@ async fn wake_in_runtime(relayed: Arc<Mutex<Relayed>>, sender: Arc<impl Batching
         wakers.map(Waker::wake).count()
     };
     if woken >= MIN_BUSY {
-        // Goes to the back of the worker's queue. Unlike after `yield_now`, another worker can take
-        // this task from there if the next one blocks.
-        let mut has_yielded = false;
-        let requeue = poll_fn(|context| {
-            if replace(&mut has_yielded, true) {
-                return Poll::Ready(());
-            }
-            context.waker().wake_by_ref();
-            Poll::Pending
-        });
-        requeue.await;
+        requeue().await;
         sender.send_held();
     }
+}
+
+/// Sends the task to the back of its worker's queue, from where another worker can take it.
+///
+/// tokio's `yield_now` leaves the waker with the worker until that has nothing else to do. A blocking call
+/// inside a task has parked that worker, and would never be polled again.
+pub(crate) async fn requeue() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 async fn wake_when_overdue(relayed: Arc<Mutex<Relayed>>) {

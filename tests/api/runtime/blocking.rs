@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ringlock::blocking::{Guard, Router};
 use ringlock::{Error, Loss, Released, WithError};
-use ringlock_test_support::{ARMS, Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT};
+use ringlock_test_support::{ARMS, Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT, wait_until};
 
 fn connect(cluster: &Cluster) -> Router {
     Router::build(cluster.builder().replicas(3)).unwrap()
@@ -171,6 +171,28 @@ async fn in_an_async_task_a_call_blocks_and_ends() {
     let error = waiting.lock().unwrap_err();
     assert!(error.is_contention(), "{error}");
     drop((held, router));
+}
+
+#[test]
+fn in_an_async_task_a_reader_returns_although_another_waits_behind_it() {
+    let cluster = Cluster::start(Arm::Redis, 3);
+    let (writer, router) = (connect(&cluster), connect(&cluster));
+    router.ensure_shared_leases().unwrap();
+    let written = writer.acquire(KEY).lock().unwrap();
+    let (sender, reads) = mpsc::channel();
+    for waiting in 1..=2 {
+        let (own, sender) = (router.clone(), sender.clone());
+        let read = async move { sender.send(own.acquire(KEY).shared().lock().map(drop)) };
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        std::thread::spawn(move || runtime.unwrap().block_on(read));
+        wait_until(TEST_TIMEOUT, "the reader waits", || {
+            router.stats().waiting == waiting
+        });
+    }
+    written.release().unwrap();
+    for _ in 0..2 {
+        reads.recv_timeout(TEST_TIMEOUT).unwrap().unwrap();
+    }
 }
 
 /// The destructor is registered before the first call, so it runs after those of tokio.

@@ -294,6 +294,7 @@ impl Pipeline {
         let is_gathering = |writer: &mut Writer| writer.is_gathering;
         if self.state.lock().writer().is_some_and(is_gathering) {
             // The tasks that are ready to run may each add a request.
+            #[expect(clippy::disallowed_methods, reason = "runs in the node's task")]
             tokio::task::yield_now().await;
         }
         let mut state = self.state.lock();
