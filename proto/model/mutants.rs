@@ -547,5 +547,7 @@ mod stopping_work {
         with_a_key_that_outlasts_its_work: StopUnnoticed in STOPPING,
         without_a_limit_after_a_short_extend: NoStopLimit in STOPPING_AFTER_SHORT_EXTEND,
         without_a_limit_at_max_ttl: NoStopLimit in STOPPING_AT_MAX_TTL,
+        whatever_the_age_of_the_proof: StopIgnoresProof in STOPPING_WITH_OLD_PROOF,
+        at_the_cost_of_the_lease: StopTimeShortensLease in STOPPING_WITH_OLD_PROOF,
     }
 }

@@ -229,12 +229,14 @@ impl Driver {
                     lease.granted(&permits.grant, now, random);
                 }
             }
-            (outcome, _) => {
+            (outcome, machine) => {
                 let (seen, vouching) = (effects.acknowledged, effects.vouching);
                 let news = (Known { seen, vouching }, effects.missing);
                 let is_unconfirmed = lease.acknowledge(at, placement, news, now);
-                if let Some(Outcome::Extend(outcome)) = outcome {
-                    let times = (self.machine.started_at(), now);
+                if let (Some(Outcome::Extend(outcome)), Running::Extend(extend)) =
+                    (outcome, machine)
+                {
+                    let times = (extend.params().ttl, machine.started_at(), now);
                     let lost = lease.extended(at, placement, outcome, times, random);
                     self.end(lease, lost, now);
                 }

@@ -5,6 +5,7 @@ mod healthy;
 use std::time::Duration;
 
 use ringlock::{Error, Guard, Router};
+use ringlock_proto::time::valid_until;
 use ringlock_test_support::proxy::{Mode, Proxy};
 
 use ringlock_test_support::{
@@ -127,6 +128,20 @@ async fn no_lease_outlasts_the_last_proof_by_max_ttl() {
     guard.extend().await.unwrap();
     // The last proof is at least one proof interval old.
     assert!(guard.remaining() < MAX_TTL - Duration::from_secs(1));
+}
+
+/// As for `exec --grace`.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_time_to_stop_does_not_shorten_the_lease() {
+    let pair = Pair::start("60").await;
+    let router = pair.connect("").await;
+    let (ttl, started) = (MAX_TTL / 2, ringlock_test_support::node::now());
+    let call = router.acquire(KEY).ttl(ttl).keep_alive();
+    let guard = call.stop_time(MAX_TTL).await.unwrap();
+    assert!(guard.valid_until() >= valid_until(started, ttl));
+    let started = ringlock_test_support::node::now();
+    guard.extend().await.unwrap();
+    assert!(guard.valid_until() >= valid_until(started, ttl));
 }
 
 #[tokio::test(flavor = "multi_thread")]

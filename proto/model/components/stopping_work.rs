@@ -20,7 +20,7 @@ use ringlock_proto::operation::acquire::Attempt;
 use ringlock_proto::operation::extend::Extend;
 use ringlock_proto::operation::machine::{Event, Step};
 use ringlock_proto::operation::running::Running;
-use ringlock_proto::time::{Instant, stop_margin, with_drift_margin};
+use ringlock_proto::time::{Instant, stop_margin, valid_until, with_drift_margin};
 use ringlock_ring::NodeIndex;
 use stateright::{Checker, Model, Property};
 
@@ -30,6 +30,7 @@ use crate::engine::scenario::{at, ttl};
 const TICK: Duration = Duration::from_millis(25);
 const ALONE: &str = "no work runs while its key is free";
 const FREED: &str = "the key is free once its work has stopped";
+const WHOLE: &str = "a stop time does not shorten the lease";
 
 /// The ticks at which the holder may start its one extend.
 const EXTEND_TICKS: [u32; 2] = [13, 36];
@@ -49,6 +50,10 @@ pub(crate) enum Mutant {
     NoStopLimit,
     /// Nothing releases the entry when the work has stopped.
     StopUnnoticed,
+    /// Work gets its whole stop time, however old the primary's proof is.
+    StopIgnoresProof,
+    /// The lease makes room for the stop time before the limit of the proof, as for a grace period.
+    StopTimeShortensLease,
 }
 
 #[derive(Clone, Copy)]
@@ -60,6 +65,8 @@ pub(crate) struct Scenario {
     extend_by: u32,
     /// The view's `max_ttl`, in TTLs.
     max_ttl: u8,
+    /// The age of the primary's proof when a request is sent, if it needs one (Y2).
+    proof_age: Option<Duration>,
     mutant: Option<Mutant>,
 }
 
@@ -68,6 +75,7 @@ pub(crate) const STOPPING: Scenario = Scenario {
     stop_time: Duration::ZERO,
     extend_by: 40,
     max_ttl: 2,
+    proof_age: None,
     mutant: None,
 };
 
@@ -84,6 +92,12 @@ pub(crate) const STOPPING_AT_MAX_TTL: Scenario = Scenario {
 pub(crate) const STOPPING_AT_MAX_HOLD: Scenario = Scenario {
     max_hold: Duration::from_millis(500),
     stop_time: Duration::from_secs(2),
+    ..STOPPING
+};
+
+pub(crate) const STOPPING_WITH_OLD_PROOF: Scenario = Scenario {
+    stop_time: Duration::from_secs(2),
+    proof_age: Some(Duration::from_millis(300)),
     ..STOPPING
 };
 
@@ -114,10 +128,12 @@ impl State {
         at(0) + self.tick * TICK
     }
 
-    /// The node may lose the entry at once, and then grants nothing for `max_ttl` (T3, P4).
-    fn write_entry(&mut self, ttl: Ttl) {
+    /// The node may lose the entry at once, and then grants nothing for `max_ttl` (T3, P4). A promoted
+    /// replica may have begun that wait right after the last proof.
+    fn write_entry(&mut self, ttl: Ttl, proven_at: Option<Instant>) {
         let wait = with_drift_margin(self.lease.base().at.max_ttl());
-        let until = self.now() + Duration::from_millis(ttl.kept_millis()).min(wait);
+        let expiry = self.now() + Duration::from_millis(ttl.kept_millis());
+        let until = expiry.min(proven_at.unwrap_or(self.now()) + wait);
         self.entry_until = self.entry_until.max(Some(until));
     }
 
@@ -169,12 +185,16 @@ impl Scenario {
         self.mutant == Some(mutant)
     }
 
+    fn proven_at(&self, state: &State) -> Option<Instant> {
+        Some(state.driver.machine().started_at() - self.proof_age?)
+    }
+
     fn feed(&self, state: &mut State, event: Event) {
         let (view, now) = (Arc::clone(&state.lease.base().at), state.now());
         let context = EventContext {
             at: &view,
             now,
-            confirmed_at: now,
+            confirmed_at: self.proven_at(state).unwrap_or(now),
             is_shared: false,
             random: 0.0,
         };
@@ -193,11 +213,11 @@ impl Scenario {
         let counter = 1;
         match std::mem::replace(&mut state.exchange, Exchange::Over) {
             Exchange::Sent(step, Request::Acquire { ttl, .. }) => {
-                state.write_entry(ttl);
+                state.write_entry(ttl, self.proven_at(state));
                 state.exchange = Exchange::Answered(step, Reply::Granted { counter });
             }
             Exchange::Sent(step, Request::Extend { ttl, .. }) if state.is_locked() => {
-                state.write_entry(ttl);
+                state.write_entry(ttl, self.proven_at(state));
                 state.exchange = Exchange::Answered(step, Reply::Kept { counter });
             }
             Exchange::Sent(step, _) => state.exchange = Exchange::Answered(step, Reply::Lost(None)),
@@ -240,6 +260,8 @@ impl Scenario {
         let time_to_stop = stop_by.saturating_since(state.lease.valid_until());
         if self.is(Mutant::NoStopLimit) {
             stop_by = state.lease.valid_until() + stop_margin(40 * TICK);
+        } else if self.is(Mutant::StopIgnoresProof) {
+            stop_by = state.driver.machine().started_at() + state.lease.base().at.max_ttl();
         } else if self.is(Mutant::StopsTooLate) {
             stop_by = stop_by + 2 * time_to_stop;
         } else if self.is(Mutant::StopCountsFromNotice) && state.lease.ended().is_some() {
@@ -267,7 +289,10 @@ impl Model for Scenario {
         };
         let nonces = plan.nonces(&plan, |_| "nonce".into());
         let view = Arc::new(View::stable(1, plan.topology(), &nonces).unwrap());
-        let reserve = Reserve::default().with_stop_time(self.stop_time);
+        let mut reserve = Reserve::default().with_stop_time(self.stop_time);
+        if self.is(Mutant::StopTimeShortensLease) {
+            reserve = Reserve::new(Duration::ZERO, view.max_ttl() - 40 * TICK);
+        }
         let terms = Terms {
             ttl: ttl(1, view.max_ttl()),
             keep_alive: Some(KeepAlive::new(13 * TICK, at(0) + self.max_hold)),
@@ -331,6 +356,12 @@ impl Model for Scenario {
         vec![
             Property::<Self>::always(ALONE, |_, state| !state.has_overlapped),
             Property::<Self>::always(FREED, |_, state| state.is_working || !state.is_locked()),
+            Property::<Self>::always(WHOLE, |scenario, state| {
+                let is_extended = state.lease.is_held() && state.exchange == Exchange::Over;
+                let began = state.driver.machine().started_at();
+                let end = valid_until(if is_extended { began } else { at(0) }, 40 * TICK);
+                scenario.stop_time.is_zero() || state.lease.record().valid_until() >= end
+            }),
             Property::<Self>::sometimes("work has time to stop", |_, state| {
                 state.lease.ended().is_some() && state.now() < state.lease.stop_by()
             }),
@@ -349,6 +380,7 @@ fn work_stops_before_its_key_is_free() {
         STOPPING_AFTER_SHORT_EXTEND,
         STOPPING_AT_MAX_TTL,
         STOPPING_AT_MAX_HOLD,
+        STOPPING_WITH_OLD_PROOF,
     ] {
         scenario.checker().spawn_bfs().join().assert_properties();
     }
@@ -356,10 +388,10 @@ fn work_stops_before_its_key_is_free() {
 
 pub(crate) fn is_caught(mutant: Mutant, mut scenario: Scenario) {
     scenario.mutant = Some(mutant);
-    let claim = if mutant == Mutant::StopUnnoticed {
-        FREED
-    } else {
-        ALONE
+    let claim = match mutant {
+        Mutant::StopUnnoticed => FREED,
+        Mutant::StopTimeShortensLease => WHOLE,
+        _ => ALONE,
     };
     let checker = scenario
         .checker()

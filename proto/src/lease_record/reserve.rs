@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::lease::{Loss, Ttl, TtlError};
-use crate::time::{Instant, subtract_grace, valid_until, with_slew_margin};
+use crate::time::{Instant, subtract_grace, with_slew_margin};
 
 /// The periods for which a lease's entries remain after the lease ends.
 #[derive(Clone, Debug, Default)]
@@ -80,16 +80,10 @@ impl Reserve {
         }
     }
 
-    /// Returns the expiry of a lease requested for `ttl` at `t0`, whose entries are valid until
-    /// `end`.
-    pub(super) fn end_of_grant(
-        &self,
-        t0: Instant,
-        ttl: Ttl,
-        max: Duration,
-        end: Instant,
-    ) -> Instant {
-        subtract_grace(end, self.extra_ttl(ttl, max)).min(valid_until(t0, ttl.get()))
+    /// Returns the expiry of a lease that was requested until `wanted`, and whose entries are valid
+    /// until `end`. If Y2 has cut that short, the grace period stays whole, and the stop time does not.
+    pub(super) fn end_of_lease(&self, wanted: Instant, end: Instant) -> Instant {
+        subtract_grace(end, self.grace).min(wanted)
     }
 
     /// Sets the release time for a lease that was granted at `granted_at` and ended at `now`
@@ -137,6 +131,7 @@ impl Reserve {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::time::valid_until;
 
     #[test]
     fn a_lease_counts_on_its_ttl_alone() {
@@ -148,14 +143,14 @@ mod tests {
             let reserve = Reserve::new(at_least * second, grace * second);
             assert_eq!(reserve.check(ttl, max), Ok(()));
             let entries = reserve.first_ttl(ttl, max);
-            let end = reserve.end_of_grant(t0, ttl, max, valid_until(t0, entries.get()));
             let exact = valid_until(t0, ttl.get());
+            let end = reserve.end_of_lease(exact, valid_until(t0, entries.get()));
             assert!(end <= exact && end + second > exact, "{at_least} {grace}");
             // The longest TTL has shrunk: the grace stays, and the lease is shorter.
             let max = entries.get() - second;
             let entries = reserve.first_ttl(ttl, max);
             assert_eq!(entries.get(), max);
-            let end = reserve.end_of_grant(t0, ttl, max, valid_until(t0, max));
+            let end = reserve.end_of_lease(exact, valid_until(t0, max));
             if at_least <= grace + 9 {
                 assert!(end <= valid_until(t0, less.get()), "{at_least} {grace}");
             }

@@ -269,9 +269,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
     pub fn granted(&mut self, grant: &Grant, now: Instant, random: f64) {
         let (ttl, proved) = (self.terms.ttl, grant.valid_until);
         let until = match &self.terms.reserve {
-            Some(reserve) => {
-                reserve.end_of_grant(self.began, ttl, self.base().at.view().max_ttl(), proved)
-            }
+            Some(reserve) => reserve.end_of_lease(ttl.valid_until(self.began), proved),
             None if self.terms.keep_alive.is_some() => proved,
             // I1: the entries may have a longer TTL for later callers. This caller gets only its
             // own TTL.
@@ -453,14 +451,14 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         ttl.filter(|_| self.needs_confirmation())
     }
 
-    /// Records the outcome of an extend that began at `t0` in the view `at`. If the lease is lost,
-    /// returns the reason, and the caller must [end](Self::end) the lease.
+    /// Records the outcome of an extend of the entries by `ttl` that began at `t0` in the view `at`. If the
+    /// lease is lost, returns the reason, and the caller must [end](Self::end) the lease.
     pub(crate) fn extended(
         &mut self,
         at: &V,
         placement: &Placement,
         outcome: &ExtendOutcome,
-        (t0, now): (Instant, Instant),
+        (ttl, t0, now): (Ttl, Instant, Instant),
         random: f64,
     ) -> Option<Loss> {
         match outcome {
@@ -470,8 +468,11 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
             ExtendOutcome::Extended(until) => {
                 let limit = stop_limit(t0, *until, at.view().max_ttl());
                 self.stop_limit = self.stop_limit.max(limit);
-                let until = match self.terms.reserve {
-                    Some(_) => subtract_grace(*until, self.extra_ttl(at)),
+                let until = match &self.terms.reserve {
+                    Some(reserve) => {
+                        let wanted = subtract_grace(ttl.valid_until(t0), self.extra_ttl(at));
+                        reserve.end_of_lease(wanted, *until)
+                    }
                     None => *until,
                 };
                 self.record.extended(at, placement, until, now);
@@ -707,7 +708,7 @@ mod tests {
             (old.at, old.placement, None),
             (new, second.unwrap().placement, Some(TimerAction::Extend)),
         ] {
-            lease_state.extended(&at, &placement, &failed, (now, now), 0.0);
+            lease_state.extended(&at, &placement, &failed, (ttl, now, now), 0.0);
             now = lease_state.wake_at(now).unwrap();
             assert_eq!(lease_state.take_due(now, SECOND), due);
         }
@@ -724,20 +725,21 @@ mod tests {
         let extended = ExtendOutcome::Extended(T0 + 2 * SECOND);
         let renewal = lease_state.next_event(T0 + SECOND);
         assert!(renewal < T0 + SECOND);
+        let times = (lease_state.terms().ttl, renewal, renewal);
         assert_eq!(
-            lease_state.extended(&at, &placement, &extended, (renewal, renewal), 0.0),
+            lease_state.extended(&at, &placement, &extended, times, 0.0),
             None
         );
         assert_eq!(lease_state.valid_until(), T0 + 2 * SECOND);
         let lost = ExtendOutcome::Lost {
             refusals: Vec::new(),
         };
-        let why = lease_state.extended(&at, &placement, &lost, (renewal, renewal), 0.0);
+        let why = lease_state.extended(&at, &placement, &lost, times, 0.0);
         assert_eq!(why, Some(Loss::Gone));
         lease_state.end(why, renewal);
         let extended = ExtendOutcome::Extended(T0 + 3 * SECOND);
         assert_eq!(
-            lease_state.extended(&at, &placement, &extended, (renewal, renewal), 0.0),
+            lease_state.extended(&at, &placement, &extended, times, 0.0),
             None
         );
         assert_eq!(lease_state.record().valid_until(), T0 + 2 * SECOND);
