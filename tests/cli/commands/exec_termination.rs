@@ -303,19 +303,13 @@ fn a_signal_that_exec_handles_after_the_commands_exit_still_covers_the_descendan
 fn what_a_command_leaves_running_is_left_untouched() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
-    let run = testbed.run(&[
-        "exec",
-        "k",
-        "--ttl",
-        TTL,
-        "--",
-        "sh",
-        "-c",
-        "sleep 60 >/dev/null 2>&1 & echo $!",
-    ]);
-    assert_eq!(run.code, 0, "{run:?}");
-    let pid = Pid::from_raw(run.stdout.trim().parse().unwrap()).unwrap();
-    assert!(!is_dead(pid));
-    kill_process(pid, Signal::KILL).unwrap();
-    assert_eq!(testbed.get(0, "k"), None);
+    for (end, code) in [("exit", 0), ("kill -PIPE $$", 141)] {
+        let script = format!("sleep 60 >/dev/null 2>&1 & echo $!; {end}");
+        let run = testbed.run(&["exec", "k", "--ttl", TTL, "--", "sh", "-c", &script]);
+        assert_eq!(run.code, code, "{run:?}");
+        let pid = Pid::from_raw(run.stdout.trim().parse().unwrap()).unwrap();
+        assert!(!is_dead(pid), "{end}");
+        kill_process(pid, Signal::KILL).unwrap();
+        assert_eq!(testbed.get(0, "k"), None);
+    }
 }

@@ -109,7 +109,12 @@ impl SupervisedCommand {
     /// [`KILL_TIMEOUT`] bounds the wait.
     pub(super) async fn wait_for_descendants(&mut self, orders: &mut mpsc::Receiver<Frame>) {
         if self.kill_at.is_none() {
-            if !self.is_signaled && self.status.is_some_and(WaitStatus::exited) {
+            // A process gets SIGPIPE from its own write, so it was not waiting for a step.
+            let has_ended_by_itself = |it: WaitStatus| {
+                it.terminating_signal()
+                    .is_none_or(|it| it == Signal::PIPE.as_raw())
+            };
+            if !self.is_signaled && self.status.is_some_and(has_ended_by_itself) {
                 return;
             }
             // The command's own group is left to finish what the first signal has begun.
