@@ -206,6 +206,7 @@ pub struct RouterConfig {
 pub(crate) struct Stated {
     replicas: bool,
     key_prefix: bool,
+    wait: bool,
 }
 
 impl PartialEq for Stated {
@@ -253,7 +254,8 @@ pub(crate) const MIN_HOLD: Duration = Duration::from_millis(10);
 const MIN_NODE_TIMEOUT: Duration = Duration::from_millis(1);
 
 impl RouterConfig {
-    /// Sets the field `replicas`.
+    /// Sets the field `replicas`. Unlike an assignment, this also states a value of 1, as a cluster of several
+    /// nodes with an empty `key_prefix` requires.
     #[must_use]
     pub fn replicas(mut self, replicas: usize) -> Self {
         (self.replicas, self.stated.replicas) = (replicas, true);
@@ -265,6 +267,12 @@ impl RouterConfig {
     pub fn key_prefix(mut self, key_prefix: impl Into<String>) -> Self {
         (self.key_prefix, self.stated.key_prefix) = (key_prefix.into(), true);
         self
+    }
+
+    /// Returns true if `wait` is only the default, which `ringlock exec` may lengthen.
+    #[doc(hidden)]
+    pub fn has_default_wait(&self) -> bool {
+        !self.stated.wait && self.wait == DEFAULT_WAIT
     }
 
     /// Returns the number of replicas, unless it is only the default.

@@ -8,9 +8,8 @@ use crate::config::{Config, ConfigError, NodeConfig, expand_variables};
 ///
 /// For an existing cluster the URLs are only seeds, and the nodes keep their names and settings.
 /// Empty servers become a new cluster, and are named after their addresses.
-/// So list **all** nodes, or set [`Init::Never`](crate::Init::Never) on the resulting [`Config`]: a
-/// server that restarted empty has no record that it belongs to a larger cluster. Otherwise a list
-/// without a majority of the nodes is refused.
+/// A server that restarted empty has no record that it belongs to a larger cluster, so list all nodes.
+/// A list without a majority of them is refused, unless it has [`Init::Never`](crate::Init::Never).
 ///
 /// The query of any URL in the list can set `init`, `replicas`, `failover`, `manual_promotion`,
 /// `shared_leases`, `key_prefix`, `on_data_loss` and the times of

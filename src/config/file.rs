@@ -60,6 +60,7 @@ impl FromStr for Config {
         let stated = Stated {
             replicas: has("replicas"),
             key_prefix: has("key_prefix"),
+            wait: has("wait"),
         };
         let read = Self::deserialize(Deserializer::from(file));
         let mut config = read.map_err(|error| syntax_error(text, &error))?;

@@ -671,6 +671,7 @@ mod tests {
                 "redis://h?init=never",
                 "with a file or the builder, set it there",
             ),
+            ("redis://h?wait=5&ttl=5s", "has the parameter ttl"),
         ] {
             let problem = NodeUrl::parse(url).unwrap_err();
             let is_reported = problem.contains(expected) && !problem.contains("s3cret");

@@ -36,7 +36,9 @@ const SETTINGS: [&str; 16] = [
 ];
 
 /// Other clients have parameters of these names, whose values are numbers without a unit.
-const COMMON_NAMES: [&str; 3] = ["ttl", "wait", "connect_timeout"];
+fn is_foreign(name: &str, value: &str) -> bool {
+    ["ttl", "wait", "connect_timeout"].contains(&name) && value.parse::<f64>().is_ok()
+}
 
 /// The settings that a list of URLs has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,9 +65,8 @@ impl UrlSettings {
 
     fn take_written(&mut self, url: &str) -> Result<String, String> {
         let (address, parameters) = query::split(url)?;
-        let is_setting = |(name, value): &(&str, &str)| {
-            let is_foreign = COMMON_NAMES.contains(name) && value.parse::<f64>().is_ok();
-            SETTINGS.contains(name) && !is_foreign && !value.contains("${")
+        let is_setting = |&(name, value): &(&str, &str)| {
+            SETTINGS.contains(&name) && !is_foreign(name, value) && !value.contains("${")
         };
         let (settings, others): (Vec<_>, Vec<_>) = parameters.into_iter().partition(is_setting);
         if settings.is_empty() {
@@ -125,6 +126,7 @@ impl UrlSettings {
         router.stated = Stated {
             replicas: self.values.contains_key("replicas"),
             key_prefix: self.values.contains_key("key_prefix"),
+            wait: self.values.contains_key("wait"),
         };
         router
     }
@@ -148,12 +150,12 @@ fn parse(values: impl IntoIterator<Item = (String, Value)>) -> Result<RouterConf
     serde_json::from_value(section).map_err(|error| error.to_string())
 }
 
-/// Returns the setting that a parameter of this name was probably meant to be.
+/// Returns the setting that a parameter was probably meant to be.
 #[cfg(feature = "redis")]
-pub(super) fn setting_like(name: &str) -> Option<&'static str> {
+pub(super) fn setting_like(name: &str, value: &str) -> Option<&'static str> {
     let name = name.rsplit(';').next()?;
     let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
-    let mut own = SETTINGS.into_iter().filter(|it| !COMMON_NAMES.contains(it));
+    let mut own = SETTINGS.into_iter().filter(|it| !is_foreign(it, value));
     own.find(|it| plain(it) == plain(name))
 }
 

@@ -63,7 +63,7 @@ impl<'a> Fields<'a> {
         }
         others
             .iter()
-            .try_for_each(|(name, _)| check_ignorable(name, is_tls, help))?;
+            .try_for_each(|(name, value)| check_ignorable(name, value, is_tls, help))?;
         Ok(Self { used, is_tls })
     }
 
@@ -74,12 +74,12 @@ impl<'a> Fields<'a> {
 }
 
 /// Accepts a parameter that only tunes another client. Those about TLS do no harm if TLS is on.
-fn check_ignorable(name: &str, is_tls: bool, help: &str) -> Result<(), String> {
+fn check_ignorable(name: &str, value: &str, is_tls: bool, help: &str) -> Result<(), String> {
     let plain = percent_decode_str(name).decode_utf8_lossy().to_lowercase();
     let has_any = |parts: &[&str]| parts.iter().any(|it| plain.contains(it));
     // The name may be a part of a password that has an `&`.
     let shown = if is_word(name) { name } else { "(…)" };
-    if let Some(setting) = setting_like(name) {
+    if let Some(setting) = setting_like(name, value) {
         Err(format!(
             "has the parameter {name}: remove it if it is for another client; otherwise, in a list of URLs, write {setting}, and with a file or the builder, set it there"
         ))
@@ -105,11 +105,13 @@ fn unclear_tls(name: &str) -> String {
 /// Returns the names of the query parameters that ringlock ignores in a valid URL.
 pub(crate) fn ignored_fields(url: &str) -> Vec<&str> {
     let (_, parameters) = query::split(url).unwrap_or_default();
-    let names = parameters.into_iter().map(|(name, _)| name);
-    names
-        .filter(|name| !COMMON.contains(name) && check_ignorable(name, true, "").is_ok())
+    parameters
+        .into_iter()
+        .filter(|(name, value)| {
+            !COMMON.contains(name) && check_ignorable(name, value, true, "").is_ok()
+        })
         // PHP clients nest their options, as in `ssl[cafile]`.
-        .filter_map(|name| name.split(['[', '%']).next())
+        .filter_map(|(name, _)| name.split(['[', '%']).next())
         .filter(|name| is_word(name))
         .collect()
 }

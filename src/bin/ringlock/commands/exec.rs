@@ -78,7 +78,7 @@ pub(crate) struct Options {
     pub(crate) permits: Option<OsString>,
 
     /// How long to wait for the lock: 5, 0.5, 100ms, 1m; 0 tries once. The default is router.wait,
-    /// lengthened for a long lock delay, plus the startup wait of a cluster that is new or has lost its
+    /// which if unset is lengthened for a long lock delay, plus the startup wait of a cluster that is new or has lost its
     /// data. That startup wait can exceed a given wait by connect_timeout + 2s. If it was already over,
     /// finishing the startup may take up to 30s more.
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration)]

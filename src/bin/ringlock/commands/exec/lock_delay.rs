@@ -28,7 +28,7 @@ impl Times {
             _ if options.nonblock => None,
             Some(wait) => Some(wait).filter(|it| !it.is_zero()),
             // A default that outlasts a crashed holder's TTL must also outlast its lock delay.
-            None if defaults.wait > with_slew_margin(ttl) => {
+            None if defaults.has_default_wait() && defaults.wait > with_slew_margin(ttl) => {
                 let entries = with_slew_margin(lease.saturating_add(lock_delay).min(max_ttl));
                 Some(defaults.wait.max(entries + stop_margin(ttl)))
             }
@@ -41,6 +41,7 @@ impl Times {
 #[cfg(test)]
 mod tests {
     use clap::{Args, Command, FromArgMatches};
+    use ringlock::{Config, IntoConfig};
 
     use super::*;
 
@@ -58,6 +59,7 @@ mod tests {
             ("--grace 60s", 15_000, 60_000, Some(33_500)),
             ("--ttl 12s", 15_000, 3_600, Some(17_760)),
             ("--grace 10s", 2_000, 10_000, Some(2_000)),
+            ("--grace 10s", 20_000, 10_000, Some(20_000)),
             ("--grace 10s -w 1", 15_000, 10_000, Some(1_000)),
             ("-w 0", 15_000, 3_000, None),
             ("-n", 15_000, 3_000, None),
@@ -70,6 +72,15 @@ mod tests {
             let times = Times::new(&options.unwrap(), &defaults, defaults.max_ttl);
             let expected = (millis(lock_delay), wait.map(millis));
             assert_eq!((times.lock_delay, times.wait), expected, "{arguments}");
+        }
+    }
+
+    #[test]
+    fn a_stated_wait_is_no_default_even_if_it_is_as_long() {
+        let url = "memory://?wait=15s".into_config().unwrap();
+        for config in [url, "[router]\nwait = '15s'".parse::<Config>().unwrap()] {
+            assert_eq!(config.router.wait, RouterConfig::default().wait);
+            assert!(!config.router.has_default_wait());
         }
     }
 }
