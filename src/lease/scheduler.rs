@@ -15,7 +15,7 @@ use crate::lease::scheduler::inbox::Inbox;
 use crate::proto::time::Instant;
 use crate::telemetry::stats::Counters;
 
-/// How often the timers of ended leases are looked for. Each keeps its lease in memory.
+/// How often the timers of ended leases are looked for, unless the timers double sooner. Each keeps its lease in memory.
 const PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How many due items are loaded into the CPU's cache at a time.
@@ -85,12 +85,13 @@ impl Scheduler {
 
     /// Runs each item when it is due, until the scheduler is closed.
     pub(crate) async fn run(self: Arc<Self>, counters: Arc<Counters>) {
-        let mut purge_at = Instant::default();
+        let (mut purge_at, mut after_purge) = (Instant::default(), 0);
         let mut timer_queue = TimerQueue::default();
         while !self.inbox.is_closed() {
             let has_new_view = self.has_new_view.swap(false, Ordering::AcqRel);
             let now = clock::now();
-            if has_new_view || now >= self.inbox.earliest().min(purge_at) {
+            let collects = has_new_view || now >= self.inbox.earliest().min(purge_at);
+            if collects {
                 self.inbox
                     .take()
                     .for_each(|(due, item)| timer_queue.add(due, item));
@@ -105,9 +106,11 @@ impl Scheduler {
                     }
                 }
             }
-            if now >= purge_at {
+            // Large batches of short leases would pile up in the interval.
+            if now >= purge_at || collects && timer_queue.len() > 2 * after_purge {
                 purge_at = now + PURGE_INTERVAL;
                 timer_queue.purge(counters.held.level() as usize, now);
+                after_purge = timer_queue.len();
             }
             let next = timer_queue
                 .next()
@@ -148,6 +151,10 @@ impl TimerQueue {
         items.push(item);
     }
 
+    fn len(&self) -> usize {
+        self.0.values().map(Vec::len).sum()
+    }
+
     /// Returns when the next item is due.
     fn next(&self) -> Option<Instant> {
         self.0.first_key_value().map(|(&due, _)| due)
@@ -161,7 +168,7 @@ impl TimerQueue {
 
     /// Drops the obsolete items, if there are more than twice as many items as `held` leases.
     fn purge(&mut self, held: usize, now: Instant) {
-        if self.0.values().map(Vec::len).sum::<usize>() > 2 * held {
+        if self.len() > 2 * held {
             self.0.retain(|_, items| {
                 items.retain(|item| !item.is_obsolete(now));
                 !items.is_empty()
@@ -184,5 +191,42 @@ impl Drop for TimerQueue {
     /// Runs when the task is dropped, or its router is gone.
     fn drop(&mut self) {
         self.0.values().flatten().for_each(|item| item.give_up());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct Ended;
+
+    impl Due for Ended {
+        fn run(self: Arc<Self>, _: Instant) -> Option<Instant> {
+            None
+        }
+
+        fn is_obsolete(&self, _: Instant) -> bool {
+            true
+        }
+    }
+
+    #[tokio::test]
+    async fn batches_of_ended_leases_are_freed_before_the_next_interval() {
+        let scheduler = Arc::new(Scheduler::default());
+        let mut task = pin!(Arc::clone(&scheduler).run(Arc::default()));
+        let later = clock::now() + Duration::from_hours(1);
+        for _ in 0..3 {
+            let batch: Vec<_> = (0..20_000).map(|_| Arc::new(Ended)).collect();
+            for item in &batch {
+                assert!(scheduler.schedule(Arc::clone(item) as _, later));
+            }
+            assert_eq!(task.as_mut().now_or_never(), None);
+            assert!(batch.iter().all(|it| Arc::strong_count(it) == 1));
+        }
     }
 }
