@@ -1,5 +1,6 @@
 //! Semaphores: the permit limit, listing holders, and running a command under a permit.
 
+use ringlock_test_support::name;
 use serde_json::Value;
 
 use crate::support::testbed::{Job, Testbed};
@@ -63,4 +64,18 @@ fn permits_are_planned_held_and_reported() {
     );
     let ends = jobs.map(|job| job.end(true).code);
     assert!(ends.contains(&0), "{ends:?}");
+}
+
+#[test]
+fn a_semaphore_on_a_dead_node_is_not_called_unused() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    let file = testbed.plan(&["permits", "api/", "2"]);
+    assert_eq!(testbed.run(&["apply", &file]).code, 0);
+    let look_up = ["locks", "--key", "api/x"];
+    assert!(testbed.run(&look_up).stdout.contains("0 of 2 in use"));
+    let route = testbed.run(&["route", "api/x", "--json"]).json();
+    let owner = (0..3).find(|&it| route["owner"] == name(it));
+    testbed.servers[owner.unwrap()].kill();
+    let run = testbed.run(&look_up);
+    assert!(run.code == 4 && !run.stdout.contains("in use"), "{run:?}");
 }

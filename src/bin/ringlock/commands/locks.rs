@@ -407,7 +407,9 @@ fn human(locks: &Locks, order: Order) -> String {
     };
     let mut text = notes(locks);
     text.push(table);
-    text.extend(locks.keys.iter().flat_map(KeyState::lines));
+    // A semaphore on a node that was skipped only looks unused.
+    let is_known = |key: &&KeyState| locks.skipped.is_empty() || !key.is_unused();
+    text.extend(locks.keys.iter().filter(is_known).flat_map(KeyState::lines));
     if locks.locks.iter().any(|lock| lock.remaining_ms.is_none()) {
         text.push(
             "a lock without expiry stays until its holder extends or releases it; if its holder is gone: `ringlock release KEY --force`"
