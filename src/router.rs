@@ -42,7 +42,7 @@ use crate::telemetry::stats::Stats;
 ///
 /// Those tasks run on threads that ringlock owns. So leases are renewed even while the application's
 /// runtime is blocked, and a router can be used from any tokio runtime: see
-/// [the guide](crate::guide#runtimes-and-forks).
+/// [the guide](crate::guide::locking#runtimes-and-forks).
 ///
 /// A forked child must create a new router. Calls on the parent's router fail with
 /// [`Error::Forked`], and dropping that router or one of its guards does nothing.

@@ -71,7 +71,9 @@ impl Knowledge {
             problem: format!(
                 "key_prefix is empty, but by default a key is locked on only one of the {nodes} nodes, which does not exclude other lock clients"
             ),
-            remedy: format!("{remedy}; or, if there are no such clients, set replicas = 1"),
+            remedy: format!(
+                "{remedy}; or, if there are no such clients, set replicas = 1, in code with the method replicas(1)"
+            ),
         })
     }
 }
@@ -94,7 +96,7 @@ pub fn check_key_prefix(configured: &Topology, served: &Topology) -> Result<(), 
             "key_prefix is \"{own}\" here but \"{recorded}\" in the cluster, and processes with different prefixes do not exclude each other"
         ),
         remedy: format!(
-            "set {setting}; or, if the cluster has the wrong one, follow \"Changing the key prefix\" in the guide's Migration page"
+            "stop every process that locks with \"{own}\", and then set {setting}; or, if the cluster has the wrong one, follow \"Changing the key prefix\" in the guide's Migration page"
         ),
     })
 }
