@@ -1,10 +1,11 @@
-//! Compatibility with the frozen recordings of versions 0.1, 0.2.2 and 0.2.3 in `recordings/`. The current code
-//! reads them, continues where those versions left off, and writes identical bytes.
+//! Compatibility with the frozen recordings of released versions in `recordings/`. The current code reads them,
+//! continues where those versions left off (`states`), and writes identical bytes.
 //!
 //! `RINGLOCK_RECORD=1` writes the recordings again. CONTRIBUTING.md states when that is
 //! permitted.
 
 mod files;
+mod states;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ use ringlock_proto::membership::topology::{Node, Override, PermitLimit, Topology
 use ringlock_proto::membership::view::{Nonces, View};
 use ringlock_proto::node::message::{Ballot, FenceCounterId, Reply, Request, ViewId};
 use ringlock_test_support::node::{DEADLINE_MARGIN, ask};
-use ringlock_test_support::{RedisServer, TEST_TIMEOUT, eventually, ms, pause_since, wait_until};
+use ringlock_test_support::{RedisServer, ms, pause_since};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -33,6 +34,9 @@ const MEMBER: &str = "ringlock!m";
 
 /// The placeholder in a recording for the mark of the server's own data set.
 const INCARNATION: &str = "<incarnation>";
+
+/// How long the recorded locks, permits and queues last once they are written again.
+const ENTRY_TTL: Duration = Duration::from_secs(60);
 
 fn file(name: &str) -> PathBuf {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/redis/upgrade/recordings");
@@ -274,18 +278,28 @@ fn dump(server: &RedisServer) -> Value {
 fn rebuild(server: &RedisServer, state: &Value) {
     let mut client = server.client();
     let own = incarnation(server);
+    let run_id = own.split('/').next().unwrap();
+    let soon = std::time::UNIX_EPOCH.elapsed().unwrap() + ENTRY_TTL;
     for (key, value) in state.as_object().unwrap() {
         match value {
-            Value::String(text) if key.starts_with("ringlock:") => {
-                let () = client.pset_ex(key, text, 60_000).unwrap();
-            }
             Value::String(text) => client.set(key, text).unwrap(),
+            Value::Array(members) => {
+                for member in members {
+                    let [score, name] = [0, 1].map(|at| member[at].as_str().unwrap());
+                    let score = score.replace("<soon>", &soon.as_millis().to_string());
+                    let () = client.zadd(key, name, score).unwrap();
+                }
+            }
             fields => {
                 for (field, value) in fields.as_object().unwrap() {
                     let value = value.as_str().unwrap().replace(INCARNATION, &own);
+                    let value = value.replace("<run_id>", run_id);
                     let () = client.hset(key, field, value).unwrap();
                 }
             }
+        }
+        if key.contains(':') {
+            let () = client.pexpire(key, ENTRY_TTL.as_millis() as i64).unwrap();
         }
     }
 }
@@ -586,47 +600,4 @@ fn a_plan_of_a_later_version_is_reported_by_its_format_version() {
         error.contains("format version 5") && error.contains("make a new plan"),
         "{error}"
     );
-}
-
-/// Node c has failed over and restarted empty. The last process has stored its wait, and exited.
-#[tokio::test]
-async fn a_router_goes_on_where_0_2_2_left_off() {
-    let servers = rebuilt_from("state-0.2.2.json");
-    let router = connect(&servers).await.unwrap();
-    let view = router.view();
-    assert!(view.topology().failover() && view.out().contains("c"));
-    let guard = router.acquire("orders/42").await.unwrap();
-    assert!(guard.fence().get() > view.fences().floor);
-    assert_ne!(&*router.route("orders/42").unwrap().owner, "c");
-    wait_until(Duration::from_secs(30), "node c is readmitted", || {
-        servers[2].client().exists("ringlock!id").unwrap()
-    });
-}
-
-#[test]
-fn a_plan_of_0_2_2_is_read_whole() {
-    let text = recorded("plan-0.2.2.json");
-    let plan = Plan::from_json(&text).unwrap();
-    assert!(plan.to.failover());
-    let json = |text: &str| serde_json::from_str::<Value>(text).unwrap();
-    assert_eq!(json(&plan.to_json()), json(&text));
-}
-
-/// Node c is dead. A short job has begun its failover, which takes five minutes, and stored the timers.
-#[tokio::test]
-async fn a_router_credits_the_timers_of_0_2_3() {
-    let mut servers = rebuilt_from("state-0.2.3.json");
-    servers[2].kill();
-    let started = std::time::UNIX_EPOCH.elapsed().unwrap() - Duration::from_secs(600);
-    for server in &servers[..2] {
-        let timers: String = server.client().hget(MEMBER, "timers").unwrap();
-        let timers = timers.replace("<started>", &started.as_millis().to_string());
-        let () = server.client().hset(MEMBER, "timers", timers).unwrap();
-    }
-    let router = connect(&servers).await.unwrap();
-    eventually(TEST_TIMEOUT, "the failover is complete", || {
-        let view = router.view();
-        view.next().is_none() && view.out().contains("c")
-    })
-    .await;
 }

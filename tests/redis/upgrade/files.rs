@@ -2,12 +2,12 @@
 //! saved.
 
 use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
-use ringlock::{Config, Plan};
+use ringlock::{Config, OnDataLoss, Plan};
 use serde_json::Value;
 
 use super::recorded;
 
-const REVISIONS: [&str; 4] = ["fe4fda7", "2914f88", "eeff82e2", "4d02b92c"];
+const REVISIONS: [&str; 5] = ["fe4fda7", "2914f88", "eeff82e2", "4d02b92c", "18e3a719"];
 
 #[tokio::test]
 async fn configurations() {
@@ -24,15 +24,27 @@ async fn configurations() {
     }
 }
 
+/// Reads a recorded plan, and asserts that nothing of it is lost.
+fn read_whole(name: &str) -> Plan {
+    let text = recorded(&format!("plan-{name}.json"));
+    let plan = Plan::from_json(&text).unwrap();
+    let json = |text: &str| serde_json::from_str::<Value>(text).unwrap();
+    assert_eq!(json(&plan.to_json()), json(&text), "{name}");
+    plan
+}
+
 #[test]
 fn plans() {
     for revision in REVISIONS {
-        let text = recorded(&format!("plan-{revision}.json"));
-        let read = Plan::from_json(&text).unwrap();
+        let read = read_whole(revision);
         assert_eq!((read.from.nodes[0].weight, read.to.nodes[0].weight), (1, 2));
-        assert_eq!(
-            serde_json::from_str::<Value>(&read.to_json()).unwrap(),
-            serde_json::from_str::<Value>(&text).unwrap()
-        );
     }
+}
+
+#[test]
+fn plans_of_formats_2_to_4() {
+    assert_eq!(read_whole("0.2.4-permits").to.permits[0].permits, 3);
+    let continuing = read_whole("0.2.4-continue").to;
+    assert_eq!(continuing.on_data_loss(), OnDataLoss::Continue);
+    assert!(read_whole("0.2.2").to.failover());
 }

@@ -12,6 +12,7 @@ mod c_library;
 pub mod cache;
 mod cluster;
 pub mod edition;
+pub mod failover;
 pub mod fake;
 mod fences;
 pub mod fork;

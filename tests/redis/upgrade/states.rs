@@ -1,0 +1,182 @@
+//! What released CLIs left on their servers, one recording for each kind of stored data.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use redis::Commands;
+use ringlock::{Error, OnDataLoss, Router};
+use ringlock_proto::membership::failover::Delay;
+use ringlock_proto::node::message::FenceCounterId;
+use ringlock_test_support::failover::pending_moves;
+use ringlock_test_support::{RedisServer, TEST_TIMEOUT, eventually, ms, wait_until};
+use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{MEMBER, connect, incarnation, rebuild, rebuilt_from, recorded};
+
+/// The holders' label in the recordings.
+const LABEL: Option<&str> = Some("web-1:42");
+
+fn field(server: &RedisServer, name: &str) -> String {
+    server.client().hget(MEMBER, name).unwrap()
+}
+
+/// Replaces a placeholder in the recorded timers.
+fn set_timers(servers: &[RedisServer], placeholder: &str, value: &str) {
+    for server in servers {
+        let timers = field(server, "timers").replace(placeholder, value);
+        let () = server.client().hset(MEMBER, "timers", timers).unwrap();
+    }
+}
+
+/// Returns the start of a timer of this age.
+fn ago(age: Duration) -> String {
+    (UNIX_EPOCH.elapsed().unwrap() - age)
+        .as_millis()
+        .to_string()
+}
+
+/// Connects, and asserts that the router has taken the view as it is stored.
+async fn connect_unchanged(servers: &[RedisServer], format: u32) -> Router {
+    let stored = field(&servers[0], "doc");
+    assert!(stored.starts_with(&format!(r#"{{"ringlock":{format},"#)));
+    let router = connect(servers).await.unwrap();
+    assert_eq!(**router.view().document(), stored);
+    router
+}
+
+/// Node c has failed over and restarted empty. The last process has stored its wait, and exited.
+#[tokio::test]
+async fn a_router_goes_on_where_0_2_2_left_off() {
+    let servers = rebuilt_from("state-0.2.2.json");
+    let router = connect(&servers).await.unwrap();
+    let view = router.view();
+    assert!(view.topology().failover() && view.out().contains("c"));
+    let guard = router.acquire("orders/42").await.unwrap();
+    assert!(guard.fence().get() > view.fences().floor);
+    assert_ne!(&*router.route("orders/42").unwrap().owner, "c");
+    wait_until(Duration::from_secs(30), "node c is readmitted", || {
+        servers[2].client().exists("ringlock!id").unwrap()
+    });
+}
+
+/// Node c is dead. A short job has begun its failover, which takes five minutes, and stored the timers.
+#[tokio::test]
+async fn a_router_credits_the_timers_of_0_2_3() {
+    let mut servers = rebuilt_from("state-0.2.3.json");
+    servers[2].kill();
+    set_timers(&servers[..2], "<started>", &ago(Duration::from_secs(600)));
+    let router = connect(&servers).await.unwrap();
+    eventually(TEST_TIMEOUT, "the failover is complete", || {
+        let view = router.view();
+        view.next().is_none() && view.out().contains("c")
+    })
+    .await;
+}
+
+/// A lock with one waiter, a reader, and one of two permits. Their processes have died.
+#[tokio::test]
+async fn holders_and_waiters_are_respected() {
+    for (version, format, waiter) in [("0.2.4", 2, None), ("0.3.0", 5, LABEL)] {
+        let servers = rebuilt_from(&format!("state-{version}-holders.json"));
+        let router = connect_unchanged(&servers, format).await;
+        for key in ["orders/2", "docs/7", "api/x"] {
+            let held = router.inspect(key).await.unwrap().unwrap();
+            let labels = held.holders.iter().map(|it| it.holder.label());
+            assert_eq!(Vec::from_iter(labels), [LABEL], "{version}: {key}");
+            assert_eq!(held.holders[0].held_for.is_some(), waiter.is_some());
+        }
+        let queue = router.inspect("orders/2").await.unwrap().unwrap().queue;
+        let labels = queue.iter().map(|it| it.label.as_deref());
+        assert_eq!(Vec::from_iter(labels), [waiter], "{version}");
+
+        for key in ["orders/2", "docs/7"] {
+            assert!(router.try_acquire(key).await.unwrap_err().is_contention());
+        }
+        drop(router.acquire("docs/7").shared().await.unwrap());
+        let permits = router.permits("api/x");
+        let _second = permits.acquire().await.unwrap();
+        assert!(permits.try_acquire().await.unwrap_err().is_contention());
+
+        for server in &servers {
+            let () = server.client().del("ringlock:orders/2").unwrap();
+        }
+        let owner = router
+            .view()
+            .index_of(&router.route("orders/2").unwrap().owner);
+        let mut owner = servers[owner.unwrap().get()].client();
+        let counted: u64 = owner.hget("ringlock!c", "1/0/0").unwrap();
+        let last = router
+            .view()
+            .counting(FenceCounterId::SINGLE)
+            .block(counted, 1);
+        let guard = router.acquire("orders/2").await.unwrap();
+        assert!(guard.fence() > last.unwrap().last());
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_of_0_2_4_that_continues_still_does() {
+    let servers = rebuilt_from("state-0.2.4-continue.json");
+    let urls: Vec<_> = servers.iter().map(RedisServer::url).collect();
+    let router = Router::builder().on_data_loss(OnDataLoss::Continue);
+    let nodes = super::NAMES.iter().zip(urls);
+    let router = nodes.fold(router, |it, (name, url)| it.node(*name, url));
+    let router = router.connect().await.unwrap();
+    let stored = field(&servers[0], "doc");
+    assert!(stored.starts_with(r#"{"ringlock":3,"#));
+    assert_eq!(**router.view().document(), stored);
+    let guard = router.acquire("k").ttl(ms(2000)).await.unwrap();
+    assert_eq!(
+        guard.fence().get() >> 44,
+        u64::from(router.view().id().epoch)
+    );
+}
+
+/// Node c has been sealed and restarted with its data.
+#[tokio::test]
+async fn a_seal_of_0_2_4_still_proves_that_a_node_has_its_entries() {
+    let servers = rebuilt_from("state-0.2.4-seal.json");
+    let sealed = field(&servers[2], "nonce");
+    let (before, _) = sealed.split_once('>').unwrap();
+    let router = connect(&servers).await.unwrap();
+    let rebalancer = router.rebalancer();
+    rebalancer.readmit(["c".into()], |_| {}).await.unwrap();
+    let listed = &router.view().nonces()["c"];
+    assert!(listed.starts_with(&format!("{before}>")), "{listed}");
+}
+
+/// Node c has frozen three times, and answers again.
+#[tokio::test]
+async fn the_failover_records_of_0_2_4_still_count() {
+    let servers = rebuilt_from("state-0.2.4-failover.json");
+    let life = format!(
+        "{} {}",
+        field(&servers[2], "nonce"),
+        incarnation(&servers[2])
+    );
+    set_timers(&servers, "<life>", &xxh3_64(life.as_bytes()).to_string());
+    set_timers(&servers, "<started>", &ago(Duration::from_secs(60)));
+    let router = connect_unchanged(&servers, 4).await;
+    let moves = pending_moves(&router.view(), &servers).await;
+    let delays = moves.iter().map(|it| (&*it.name, it.delay));
+    assert_eq!(Vec::from_iter(delays), [("c", Some(Delay::RateLimit))]);
+}
+
+/// The only node's replica has gone silent, and the server has forgotten it.
+#[tokio::test]
+async fn a_stored_silence_still_stops_its_node() {
+    let servers = [RedisServer::start()];
+    // Only a server that has had a replica is asked for its record.
+    let sync = redis::cmd("SYNC").get_packed_command();
+    servers[0].client().send_packed_command(&sync).unwrap();
+    wait_until(TEST_TIMEOUT, "a replica has come and gone", || {
+        let counts = ["sync_full", "connected_slaves"].map(|it| servers[0].info(it).unwrap());
+        counts == ["1", "0"]
+    });
+    let state: Value = serde_json::from_str(&recorded("state-0.3.0-silent-replica.json")).unwrap();
+    rebuild(&servers[0], &state["a"]);
+    let router = connect_unchanged(&servers, 5).await;
+    let error = router.try_acquire("k").await.unwrap_err();
+    assert!(matches!(error, Error::Unconfirmed { .. }), "{error}");
+    assert!(error.to_string().contains("is silent"), "{error}");
+}
