@@ -18,7 +18,7 @@ use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Reply, Request};
 use ringlock_proto::operation::acquire::Attempt;
 use ringlock_proto::operation::extend::Extend;
-use ringlock_proto::operation::machine::{Event, Step};
+use ringlock_proto::operation::machine::{Event, Machine, Step};
 use ringlock_proto::operation::running::Running;
 use ringlock_proto::time::{Instant, stop_margin, valid_until, with_drift_margin};
 use ringlock_ring::NodeIndex;
