@@ -47,8 +47,9 @@ const NEXT_TERM_DELAY: Duration = Duration::from_millis(250);
 /// SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the command; signals that
 /// are ignored when ringlock starts stay ignored. After SIGTERM the command has --grace to exit, and is
 /// then killed. If the lock is lost, the command receives --signal, and is killed before the key can
-/// be granted again, unless the key was released by force. After any signal, ringlock keeps the lock
-/// until the command's descendants have ended too, and kills them after --grace.
+/// be granted again, unless the key was released by force. After any signal but the command's own
+/// SIGPIPE, ringlock keeps the lock until the command's descendants have ended too, and kills them
+/// after --grace.
 ///
 /// If ringlock is killed, the command and its descendants are killed immediately. If ringlock is
 /// suspended, the command receives --signal when the lease expires. A process that started its own
