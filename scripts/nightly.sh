@@ -111,11 +111,13 @@ stage_data-loss() { cargo bench --bench modes -- --only restarts --only limits -
 
 stage_instructions() { scripts/instructions.sh; }
 
-# The instruction budgets leave out ringlock's threads. This bounds what they add to a lone caller's wait.
+# The instruction budgets leave out ringlock's threads. This bounds what they add to a lone caller's wait:
+# half as much again. A second hop between threads would double it.
 stage_lone() {
   command -v jq >/dev/null || install_package jq jq jq jq
   cargo run --release --package ringlock-bench -- --quick --only lone --rounds 9 --json |
-    jq --exit-status '.comparisons[] | select(.sides == ["ringlock", "rslock"]) | .figure | debug | . != null and . <= 1.35'
+    jq --exit-status '.comparisons[] | select(.sides == ["ringlock", "ringlock without its threads"])
+      | .figure | debug | . != null and . <= 1.8'
 }
 
 stage_simulation() { SIMULATION_SEEDS=5000 cargo test --release --package ringlock-proto --test simulation; }

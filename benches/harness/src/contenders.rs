@@ -4,7 +4,6 @@ pub mod bare;
 pub(crate) mod fleet;
 pub(crate) mod foreign;
 pub(crate) mod in_stream;
-pub(crate) mod ping;
 pub mod retrying;
 pub mod routed;
 pub mod rslock;

@@ -57,7 +57,7 @@ const SCENES: [Scene; 14] = [
     },
     Scene {
         name: "lone",
-        help: "One caller at a round trip of 0.5 ms, with and without ringlock's threads, beside rslock",
+        help: "One caller, with and without ringlock's threads, beside rslock",
         is_default: true,
         play: |run| Box::pin(lone::lone(run)),
     },
