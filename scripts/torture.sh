@@ -21,7 +21,7 @@
 #
 # The preset `shards` has automatic failover on, with short jobs, servers that cannot grant, a stepped clock and one-sided
 # partitions, in rounds of about a minute. It keeps no history either. TORTURE_CLI adds a router of another
-# version.
+# version, which also creates the cluster.
 #
 # The preset `work` checks that no work runs beside the next holder, with the plainest calls and `ringlock exec`,
 # under pauses, freezes and partitions. Its control, `with`, must overlap. Its rounds take about 25 s, and `ci` begins

@@ -7,6 +7,7 @@
 
 mod events;
 mod holds;
+mod other_version;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,9 +17,9 @@ use rand::{RngExt, SeedableRng};
 use ringlock::Router;
 use ringlock::rebalancer::View;
 use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
-use ringlock_proto::membership::failover::forget_failures;
+use ringlock_proto::membership::failover::{Delay, forget_failures};
 use ringlock_proto::membership::transition::{Action, Goal, Transition, adopt};
-use ringlock_proto::node::message::Request;
+use ringlock_test_support::failover::{pending_moves, update_timers};
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::shim::{self, Shim};
 use ringlock_test_support::{RedisServer, eventually, name, node};
@@ -28,6 +29,7 @@ use tokio::time::sleep;
 
 use self::events::EVENTS;
 use self::holds::{Holds, Verdict};
+use self::other_version::OtherVersion;
 use crate::settings::Settings;
 
 /// The `ttl`, `max_ttl` and `view_lease`.
@@ -86,7 +88,7 @@ pub(crate) async fn run(settings: &Settings) {
         round
             .inject_random_faults(StdRng::seed_from_u64(seed))
             .await;
-        round.forget_failures().await;
+        round.end_rate_limits().await;
         round.wait_until_home().await;
         grants += round.holds.verdict().assert_safe();
         seed = seed.wrapping_add(1);
@@ -113,31 +115,6 @@ async fn connect_router(urls: &[String]) -> ringlock::Result<Router> {
     builder.connect().await
 }
 
-/// Keeps a router of another version in the fleet, as a service or as short jobs. It takes part in every
-/// decision, but its own lock is not checked.
-async fn run_commands(cli: String, urls: Vec<String>, has_jobs: bool) {
-    let seconds = if has_jobs { "0" } else { "600" };
-    let node = |(index, url)| format!("[[node]]\nname = '{}'\nurl = '{url}'\n", name(index));
-    let nodes: String = urls.iter().enumerate().map(node).collect();
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(
-        &file,
-        format!("[router]\nttl = '3s'\ninit = 'never'\n{nodes}"),
-    )
-    .unwrap();
-    loop {
-        let mut command = tokio::process::Command::new(&cli);
-        command.args(["exec", "-n", "other", "--", "sleep", seconds]);
-        let done = command
-            .env("RINGLOCK_CONFIG", file.path())
-            .kill_on_drop(true)
-            .output();
-        let done = done.await.unwrap();
-        assert_ne!(done.status.code(), Some(2), "{done:?}");
-        sleep(TTL / 3).await;
-    }
-}
-
 impl Round {
     async fn start(nodes: usize, has_jobs: bool) -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -156,18 +133,17 @@ impl Round {
             .iter()
             .map(|it| it.iter().map(Proxy::url).collect())
             .collect();
+        let other_version = OtherVersion::create_cluster(&urls[0]).await;
         let mut routers = Vec::new();
         for own in &urls {
             routers.push(connect_router(own).await.unwrap());
         }
-        let other_version = std::env::var("TORTURE_CLI").ok();
-        let other_version = other_version.map(|cli| run_commands(cli, urls[0].clone(), has_jobs));
         let (holds, mut load) = if has_jobs {
             Holds::start_jobs(&routers[0], urls)
         } else {
             Holds::start(&routers)
         };
-        other_version.map(|it| load.spawn(it));
+        other_version.map(|it| load.spawn(it.run(has_jobs)));
         drop(routers);
         let round = Self {
             servers,
@@ -241,17 +217,25 @@ impl Round {
         self.holds.wait_for_every_key(STEP_TIMEOUT).await;
     }
 
-    /// Does what `ringlock readmit NODE` does first. A node with many failures would stay out for twenty minutes.
-    async fn forget_failures(&self) {
+    /// Waits until no node is out. One with many failures would stay out for twenty minutes (K7), so this does for it
+    /// what `ringlock readmit NODE` does first. Every other node must return by itself.
+    async fn end_rate_limits(&self) {
         self.holds.wait_for_every_key(STEP_TIMEOUT).await;
-        let names: Vec<_> = (0..self.servers.len()).map(name).collect();
-        for server in &self.servers {
-            let server = connect(&server.url());
-            if let Some(view) = node::status(&server).await.served() {
-                let update = Box::new(forget_failures(&names));
-                let request = Request::Timers { view, update };
-                node::ask(&server, request, STEP_TIMEOUT).await.unwrap();
+        let started = Instant::now();
+        loop {
+            let view = self.view();
+            if view.out().is_empty() && view.next().is_none() {
+                return;
             }
+            assert!(started.elapsed() < STEP_TIMEOUT, "keys have not returned");
+            let moves = pending_moves(&view, &self.servers).await;
+            for limited in moves.iter().filter(|it| it.delay == Some(Delay::RateLimit)) {
+                println!("ending the rate limit of {}", limited.name);
+                for server in &self.servers {
+                    update_timers(&view, server, forget_failures([&limited.name])).await;
+                }
+            }
+            sleep(TTL / 10).await;
         }
     }
 
