@@ -159,7 +159,8 @@ impl FaultInjector {
         self.active.lock().remove(node);
     }
 
-    fn one(&self, planned: &Planned) {
+    /// Injects a fault now, and returns once it is removed.
+    pub(crate) fn one(&self, planned: &Planned) {
         let Some(_active) = self.planned.try_read() else {
             return self.while_suspended(planned);
         };

@@ -182,6 +182,20 @@ pub(crate) fn plan(settings: &Settings, has_shim: bool) -> Vec<Planned> {
     planned
 }
 
+/// Plans one more fault, for the cluster that has healed. Availability is not judged around a change of the view or
+/// without a majority, and some presets have one of those during every other fault.
+pub(crate) fn last_fault(members: &[String], seed: u64) -> Planned {
+    let node = members[seed as usize % members.len()].clone();
+    Planned {
+        // The checker allows the routers 3 s to reconnect.
+        at: Duration::from_secs(4),
+        fault: Fault::Frozen { node },
+        span: Duration::from_secs(6),
+        chance: seed,
+        is_majority_fault: false,
+    }
+}
+
 /// Replaces no worker while a clock is stepped. A process cannot detect a step from before its
 /// first reading of that clock, so the protocol does not promise exclusion then (D1).
 fn keep_workers_through_steps(planned: &mut Vec<Planned>) {

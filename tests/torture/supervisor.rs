@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::checker::{Claim, Rules, check};
 use crate::fault_injector::FaultInjector;
-use crate::fault_schedule::plan;
+use crate::fault_schedule::{last_fault, plan};
 use crate::history::{Action, Record, Time};
 use crate::log::{Log, read_all};
 use crate::process::{self, Role};
@@ -29,11 +29,7 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often an incomplete change is resumed.
 const RESUMES: usize = 3;
 
-/// How long the workers go on after the cluster has healed. Availability is not judged around a change of the
-/// view, and some presets make one after the other.
-const HEALTHY_TIME: Duration = Duration::from_secs(10);
-
-/// The calls that even the shortest run must judge.
+/// The calls that even the shortest run must judge. For availability, only those during a fault count.
 const MIN_EXAMINED: u64 = 100;
 
 pub(crate) fn run(settings: &Settings) {
@@ -167,7 +163,9 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
     }
     println!("healed after {:?}", began.elapsed());
     if !settings.preset.is_deployment() {
-        std::thread::sleep(HEALTHY_TIME);
+        let last = last_fault(&testbed.members(), settings.seed);
+        std::thread::sleep(last.at);
+        injector.one(&last);
     }
     failed.extend(processes.stop_workers(Role::Worker));
     if !failed.is_empty() {

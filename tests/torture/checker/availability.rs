@@ -148,6 +148,8 @@ pub(super) fn check(
     let wrong = FaultSpans::new(timeline);
     let mut shares: BTreeMap<State, Share> = BTreeMap::new();
     let mut slowest = 0;
+    let of_nodes = (timeline.injected_faults.iter()).filter(|it| it.fault.node().is_some());
+    let faults: Spans = of_nodes.map(|it| (it.injected, it.repaired)).collect();
     for calls in &timeline.by_key {
         let mut in_play: Time = 0;
         for (index, &place) in calls.iter().enumerate() {
@@ -166,7 +168,9 @@ pub(super) fn check(
             let state = wrong.state(timeline, observations, call);
             count(shares.entry(state).or_default(), call, is_alone);
             if is_available(timeline, observations, call) {
-                verdicts.examined(Claim::Availability, 1);
+                // The other calls are judged too, but prove nothing about faults.
+                let has_met_a_fault = faults.touch(call.asked, call.done);
+                verdicts.examined(Claim::Availability, has_met_a_fault.into());
                 refused(timeline, verdicts, place as usize, is_alone);
                 if is_alone && call.is_granted() {
                     slowest = slowest.max(call.done - call.asked);

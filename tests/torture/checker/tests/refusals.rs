@@ -17,6 +17,17 @@ fn call(wait: Time, refusal: Refusal) -> Vec<Record> {
 }
 
 #[test]
+fn only_calls_during_a_fault_count_as_examined() {
+    let beside_a_freeze = |from, to| {
+        let freeze = injected_fault(from, to, 1, Fault::Frozen { node: "b".into() });
+        let history = with(&call(500, Refusal::NoQuorum), &freeze);
+        examined(&history, Claim::Availability)
+    };
+    assert_eq!(beside_a_freeze(9900, 10_200), 1);
+    assert_eq!(beside_a_freeze(5000, 6000), 0);
+}
+
+#[test]
 fn a_call_that_could_be_granted_is_not_refused() {
     let refusal = call(500, Refusal::NoQuorum);
     assert_eq!(broken(&refusal), [Claim::Availability]);
