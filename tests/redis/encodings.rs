@@ -6,9 +6,9 @@ use std::time::Duration;
 use ringlock::unstable::node::redis::{Encoding, RedisNode, RedisOptions};
 use ringlock_proto::lease::Ttl;
 use ringlock_proto::node::message::{Answer, Reply, Request, ViewId};
-use ringlock_test_support::RedisServer;
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{VIEW, acquire, ask, release, serving, submit_together};
+use ringlock_test_support::{RedisCluster, RedisServer};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -128,6 +128,19 @@ async fn free_keys_are_set_together() {
     // A tenth more than the ttl, because the server's clock may be corrected.
     assert!((60_001..=66_000).contains(&left), "{left}");
     assert_eq!(calls(&server, "msetex"), 1);
+}
+
+/// Valkey 9.1.0 would set them even if their slot had left.
+#[tokio::test]
+#[ignore = "needs Valkey: scripts/check.sh"]
+async fn keys_are_set_one_by_one_in_a_valkey_cluster() {
+    let cluster = RedisCluster::start(Edition::Valkey);
+    let tag = cluster.tags(0).next().unwrap();
+    let node = serving(&cluster.url(&tag), RedisOptions::default()).await;
+    ask(&node, Request::Status, LONG).await.unwrap();
+    let answers = together(&node, (0..64).map(|key| acquire(&format!("k{key}"), 1))).await;
+    assert!(answers.iter().all(is_granted), "{answers:?}");
+    assert_eq!(calls(cluster.server(0), "msetex"), 0);
 }
 
 #[tokio::test]

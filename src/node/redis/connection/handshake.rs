@@ -104,6 +104,7 @@ pub(crate) async fn connect(
         dialect.capabilities = capabilities.unwrap_or_default();
     }
     dialect.capabilities.set_nx_get = encoding >= Encoding::Pipeline && identity.has_set_nx_get();
+    dialect.capabilities.has_msetex &= !identity.may_misplace_msetex();
     let known = exchange.known_as(&dialect.member, &mut status, options.on_data_loss);
     dialect.incarnation = known.await?.into_bytes();
     if has_broken_seal(&status, &identity) {

@@ -107,6 +107,11 @@ impl Identity {
         self.version() >= Some(OLDEST_WITH_SET_NX_GET)
     }
 
+    /// Returns true if MSETEX may write to a hash slot that has moved or is migrating, as in Valkey 9.1.0 (E3).
+    pub(crate) fn may_misplace_msetex(&self) -> bool {
+        self.mode() == Some("cluster") && self.fact("valkey_version").is_some()
+    }
+
     /// Returns how many scripts the server has, of all its clients, if it reports that.
     pub(crate) fn cached_scripts(&self) -> Option<usize> {
         self.fact("number_of_cached_scripts")?.parse().ok()
