@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use redis::Commands;
-use ringlock::{Error, OnDataLoss, Router};
+use ringlock::{Error, Init, OnDataLoss, Router, RouterBuilder};
 use ringlock_proto::membership::failover::Delay;
 use ringlock_proto::node::message::FenceCounterId;
 use ringlock_test_support::failover::pending_moves;
@@ -11,7 +11,7 @@ use ringlock_test_support::{RedisServer, TEST_TIMEOUT, eventually, ms, wait_unti
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{MEMBER, connect, incarnation, rebuild, rebuilt_from, recorded};
+use super::{MEMBER, NAMES, connect, incarnation, rebuild, rebuilt_from, recorded};
 
 /// The holders' label in the recordings.
 const LABEL: Option<&str> = Some("web-1:42");
@@ -35,11 +35,19 @@ fn ago(age: Duration) -> String {
         .to_string()
 }
 
+/// Returns a router's settings for the recordings from 0.2.4 on, whose `max_ttl` is 2 s.
+fn builder(servers: &[RedisServer]) -> RouterBuilder {
+    let builder = Router::builder().init(Init::Never).ttl(ms(2000));
+    let add = |it: RouterBuilder, (name, server): (&str, &RedisServer)| it.node(name, server.url());
+    let nodes = NAMES.into_iter().zip(servers);
+    nodes.fold(builder.node_timeout(ms(1000)), add)
+}
+
 /// Connects, and asserts that the router has taken the view as it is stored.
-async fn connect_unchanged(servers: &[RedisServer], format: u32) -> Router {
-    let stored = field(&servers[0], "doc");
+async fn connect_unchanged(builder: RouterBuilder, server: &RedisServer, format: u32) -> Router {
+    let stored = field(server, "doc");
     assert!(stored.starts_with(&format!(r#"{{"ringlock":{format},"#)));
-    let router = connect(servers).await.unwrap();
+    let router = builder.connect().await.unwrap();
     assert_eq!(**router.view().document(), stored);
     router
 }
@@ -78,7 +86,7 @@ async fn a_router_credits_the_timers_of_0_2_3() {
 async fn holders_and_waiters_are_respected() {
     for (version, format, waiter) in [("0.2.4", 2, None), ("0.3.0", 5, LABEL)] {
         let servers = rebuilt_from(&format!("state-{version}-holders.json"));
-        let router = connect_unchanged(&servers, format).await;
+        let router = connect_unchanged(builder(&servers), &servers[0], format).await;
         for key in ["orders/2", "docs/7", "api/x"] {
             let held = router.inspect(key).await.unwrap().unwrap();
             let labels = held.holders.iter().map(|it| it.holder.label());
@@ -117,15 +125,9 @@ async fn holders_and_waiters_are_respected() {
 #[tokio::test]
 async fn a_cluster_of_0_2_4_that_continues_still_does() {
     let servers = rebuilt_from("state-0.2.4-continue.json");
-    let urls: Vec<_> = servers.iter().map(RedisServer::url).collect();
-    let router = Router::builder().on_data_loss(OnDataLoss::Continue);
-    let nodes = super::NAMES.iter().zip(urls);
-    let router = nodes.fold(router, |it, (name, url)| it.node(*name, url));
-    let router = router.connect().await.unwrap();
-    let stored = field(&servers[0], "doc");
-    assert!(stored.starts_with(r#"{"ringlock":3,"#));
-    assert_eq!(**router.view().document(), stored);
-    let guard = router.acquire("k").ttl(ms(2000)).await.unwrap();
+    let continuing = builder(&servers).on_data_loss(OnDataLoss::Continue);
+    let router = connect_unchanged(continuing, &servers[0], 3).await;
+    let guard = router.acquire("k").await.unwrap();
     assert_eq!(
         guard.fence().get() >> 44,
         u64::from(router.view().id().epoch)
@@ -138,7 +140,7 @@ async fn a_seal_of_0_2_4_still_proves_that_a_node_has_its_entries() {
     let servers = rebuilt_from("state-0.2.4-seal.json");
     let sealed = field(&servers[2], "nonce");
     let (before, _) = sealed.split_once('>').unwrap();
-    let router = connect(&servers).await.unwrap();
+    let router = builder(&servers).connect().await.unwrap();
     let rebalancer = router.rebalancer();
     rebalancer.readmit(["c".into()], |_| {}).await.unwrap();
     let listed = &router.view().nonces()["c"];
@@ -156,7 +158,7 @@ async fn the_failover_records_of_0_2_4_still_count() {
     );
     set_timers(&servers, "<life>", &xxh3_64(life.as_bytes()).to_string());
     set_timers(&servers, "<started>", &ago(Duration::from_secs(60)));
-    let router = connect_unchanged(&servers, 4).await;
+    let router = connect_unchanged(builder(&servers), &servers[0], 4).await;
     let moves = pending_moves(&router.view(), &servers).await;
     let delays = moves.iter().map(|it| (&*it.name, it.delay));
     assert_eq!(Vec::from_iter(delays), [("c", Some(Delay::RateLimit))]);
@@ -175,7 +177,7 @@ async fn a_stored_silence_still_stops_its_node() {
     });
     let state: Value = serde_json::from_str(&recorded("state-0.3.0-silent-replica.json")).unwrap();
     rebuild(&servers[0], &state["a"]);
-    let router = connect_unchanged(&servers, 5).await;
+    let router = connect_unchanged(builder(&servers), &servers[0], 5).await;
     let error = router.try_acquire("k").await.unwrap_err();
     assert!(matches!(error, Error::Unconfirmed { .. }), "{error}");
     assert!(error.to_string().contains("is silent"), "{error}");
