@@ -59,9 +59,10 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: node {{ $labels.node }} cannot keep up with its callers"
 
-      # A leader holds its lease for as long as it runs.
+      # A leader holds its lease for as long as it runs, and so does the owner of a partition. If your other
+      # long-lived leases have a class of their own, add it: class!~"partition|shard".
       - alert: RinglockLeaseHeldLong
-        expr: max by (job, instance, kind) (ringlock_oldest_lease_seconds{kind!="election"}) > 3600
+        expr: max by (job, instance, kind, class) (ringlock_oldest_lease_seconds{kind!="election",class!~"partition"}) > 3600
         labels:
           severity: warning
         annotations:

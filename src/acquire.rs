@@ -37,6 +37,7 @@ use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{HandedOver, IntoKey, Key, MAX_LABEL_BYTES, MAX_NOTE_BYTES, Token, Ttl};
 use crate::proto::lease_record::reserve::Reserve;
 use crate::proto::time::Instant;
+use crate::telemetry::class::Class;
 use crate::telemetry::events;
 
 /// A builder for an acquire. Change any settings, then await it.
@@ -119,6 +120,7 @@ struct RareSettings {
     start_delay: Duration,
     /// Set for the keys of `acquire_many`.
     attempt_limiter: Option<Arc<AttemptLimiter>>,
+    class: Class,
     is_shared: bool,
     is_second_try: bool,
     is_election: bool,
@@ -139,6 +141,7 @@ impl RareSettings {
         started: None,
         start_delay: Duration::ZERO,
         attempt_limiter: None,
+        class: Class::NONE,
         is_shared: false,
         is_second_try: false,
         is_election: false,
@@ -407,6 +410,20 @@ impl Acquire {
         self
     }
 
+    /// Counts the call and its lease under the metric label `class`, such as `"partition"`. Use it to keep
+    /// long-lived leases apart from short ones: see [monitoring](crate::guide::operations#monitoring).
+    ///
+    /// A process has at most 30 classes, and counts further ones as `other`. The name is truncated to 64 bytes.
+    /// Without the `metrics` feature, this does nothing.
+    pub fn class(mut self, class: &str) -> Self {
+        let name = &class[..class.floor_char_boundary(MAX_LABEL_BYTES)];
+        self.rare_mut().class = Class::named(name).unwrap_or_else(|| {
+            events::too_many_classes(name);
+            Class::OTHER
+        });
+        self
+    }
+
     /// Sets a minimum hold time: the key stays locked this long after the grant, even if the lease
     /// is released or expires earlier. Use it for a job that is scheduled on several hosts, where
     /// the first host may finish before the last one starts.
@@ -566,9 +583,7 @@ impl IntoFuture for Acquire {
             let replicas = || self.leases.nodes().view.replicas(key);
             events::acquire(1, Some((key, &replicas)))
         });
-        let origin = self.leases.lifecycle().origin.clone();
-        let fence = |guard: &Guard| Some(guard.fence());
-        Acquiring::new(&origin, span, wrapper::run(self), fence)
+        wrapper::start(self, span, |guard: &Guard| Some(guard.fence()))
     }
 }
 

@@ -40,7 +40,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::acquire::{Acquire, AcquireAll, AcquireMany, Outcomes};
+pub use self::acquire::{Acquire, AcquireAll, AcquireMany, AcquireSome, Outcomes};
 pub use self::guard::{Guard, GuardSet};
 pub use self::permits::{AcquirePermit, PermitGuard, Permits};
 use self::runtime::BackgroundRuntime;
@@ -189,7 +189,8 @@ impl Router {
     }
 
     /// Locks each of `keys` independently. Iterate over the returned builder to get one result per
-    /// key, in order of completion.
+    /// key, in order of completion. To keep all the guards, call [`lock`](AcquireMany::lock) instead, which
+    /// cannot deadlock.
     ///
     /// ```
     /// # fn main() -> Result<(), ringlock::Error> {
@@ -213,6 +214,13 @@ impl Router {
     /// Call [`lock`](AcquireAll::lock) to run it.
     pub fn acquire_all(&self, keys: impl IntoIterator<Item = impl IntoKey>) -> AcquireAll {
         AcquireAll::new(&self.0, self.0.router.acquire_all(keys))
+    }
+
+    /// Returns a builder that locks the free keys among `keys`, and skips the others; see
+    /// [`ringlock::Router::try_acquire_some`](crate::Router::try_acquire_some). Call [`lock`](AcquireSome::lock) to
+    /// run it.
+    pub fn try_acquire_some(&self, keys: impl IntoIterator<Item = impl IntoKey>) -> AcquireSome {
+        AcquireSome::new(&self.0, self.0.router.try_acquire_some(keys))
     }
 
     /// Returns a handle to the semaphore `key`, which admits a configured number of concurrent

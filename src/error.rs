@@ -284,10 +284,13 @@ pub enum Error {
     /// A multi-key acquire was given no keys, so it would protect nothing.
     #[error("no keys were given: specify at least one key")]
     NoKeys,
+    /// [`try_acquire_some`](crate::Router::try_acquire_some) was given a limit of zero, so it would protect nothing.
+    #[error("a limit of 0 locks no key: make the call only if there is room for at least one")]
+    ZeroLimit,
     /// The call exceeds the maximum number of keys.
     #[error("{given} keys are too many for one call: pass at most {most} at a time")]
     TooManyKeys {
-        /// The number of keys passed.
+        /// The number of keys that the call had read when it refused them.
         given: usize,
         /// The maximum number of keys per call.
         most: usize,
@@ -638,6 +641,7 @@ mod tests {
             ),
             (Error::Duplicate { key: key() }, false),
             (Error::NoKeys, false),
+            (Error::ZeroLimit, false),
             (Error::TooManyKeys { given: 2, most: 1 }, false),
             (Error::Ttl(ttl()), false),
             (Error::HandedOver(HandedOverError::Form), false),
@@ -680,6 +684,7 @@ mod tests {
                 | Error::Key(_)
                 | Error::Duplicate { .. }
                 | Error::NoKeys
+                | Error::ZeroLimit
                 | Error::TooManyKeys { .. }
                 | Error::Ttl(_)
                 | Error::HandedOver(_)

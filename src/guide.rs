@@ -17,5 +17,5 @@ macro_rules! pages {
 }
 
 pages! {
-    getting_started locking fencing guarantees deployment operations reference performance migration
+    getting_started locking many_keys fencing guarantees deployment operations reference performance migration
 }

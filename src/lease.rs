@@ -14,6 +14,7 @@ pub(crate) mod readiness;
 pub(crate) mod reuse;
 pub(crate) mod scheduler;
 pub(crate) mod scoped;
+pub(crate) mod set_warning;
 pub(crate) mod state;
 
 pub use closing::shutdown::ShutdownReport;

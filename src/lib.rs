@@ -34,14 +34,15 @@
 //! | [`run`](Router::run) | you only log the work's error, which comes back boxed in [`Error::Work`] | yes | drops the work; [`Error::Lost`] |
 //!
 //! All four also exist for [a single attempt](Router::try_acquire),
-//! [several keys together](Router::acquire_all), [semaphores](Router::permits) and
+//! [several keys together](Router::acquire_all), [the free keys of a list](Router::try_acquire_some), [semaphores](Router::permits) and
 //! [code without async](blocking).
 //!
 //! # Where to go next
 //!
 //! | page | contents |
 //! |---|---|
-//! | [`guide::locking`] | error types, try-lock, several keys, streams of keys, shutdown |
+//! | [`guide::locking`] | error types, try-lock, semaphores, shutdown |
+//! | [`guide::many_keys`] | batches, job queues, partitions, streams of keys |
 //! | [`guide`] | the whole manual: servers, modes, TTLs, fencing, operation |
 //! | [`guide::guarantees`] | the guarantees, and what they require |
 //! | [`Config`] | `ringlock.toml`, and the same in code |
@@ -78,7 +79,7 @@ mod telemetry;
 
 pub use acquire::election::{Election, Term};
 pub use acquire::inspect::{HeldKey, KeyHolder};
-pub use acquire::many::{AcquireAll, AcquireMany, Gathering, GuardSet, Outcomes};
+pub use acquire::many::{AcquireAll, AcquireMany, AcquireSome, Gathering, GuardSet, Outcomes};
 pub use acquire::permits::{AcquirePermit, PermitGuard, Permits};
 pub use acquire::watch::Holders;
 pub use acquire::{Acquire, Acquiring};

@@ -16,7 +16,7 @@ pub use self::builder::RouterBuilder;
 use crate::acquire::Acquire;
 use crate::acquire::election::Election;
 use crate::acquire::inspect::HeldKey;
-use crate::acquire::many::{AcquireAll, AcquireMany};
+use crate::acquire::many::{AcquireAll, AcquireMany, AcquireSome};
 use crate::acquire::permits::{Permits, Semaphores};
 use crate::acquire::watch::Holders;
 use crate::cluster::startup::readmission;
@@ -362,7 +362,7 @@ impl Router {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> AcquireMany<K> {
-        AcquireMany::new(Arc::clone(&self.leases), keys.into_iter().collect())
+        AcquireMany::new(Arc::clone(&self.leases), keys)
     }
 
     /// Locks either all of `keys` or none of them. Returns a builder that can be awaited.
@@ -380,6 +380,25 @@ impl Router {
     /// ```
     pub fn acquire_all(&self, keys: impl IntoIterator<Item = impl IntoKey>) -> AcquireAll {
         AcquireAll::new(Arc::clone(&self.leases), keys)
+    }
+
+    /// Locks the free keys among `keys`, and skips the others, like `SKIP LOCKED` in SQL. Never waits for a holder.
+    /// Returns a builder that can be awaited.
+    ///
+    /// With a [`limit`](AcquireSome::limit), the call locks the first free keys in the order of `keys`. A duplicate
+    /// key is locked once. See the guide's page on [many keys](crate::guide::many_keys).
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), ringlock::Error> {
+    /// # let router = ringlock::Router::in_memory(5).await?;
+    /// let running = router.acquire("job/1").await?;
+    /// let jobs = router.try_acquire_some(["job/1", "job/2", "job/3"]).limit(1).await?;
+    /// assert!(jobs.get("job/2").is_some());
+    /// # drop(running); Ok(()) }
+    /// ```
+    #[doc(alias("skip_locked", "try_lock_any"))]
+    pub fn try_acquire_some(&self, keys: impl IntoIterator<Item = impl IntoKey>) -> AcquireSome {
+        AcquireSome::new(Arc::clone(&self.leases), keys)
     }
 
     /// Returns a handle to the semaphore `key`, which admits a configured number of concurrent

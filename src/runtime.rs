@@ -2,6 +2,7 @@
 //! per-thread striping, table shrinking, precomputed hashes, and a router's lifecycle.
 
 pub(crate) mod application;
+pub(crate) mod cork;
 pub(crate) mod executor;
 pub(crate) mod exit;
 pub(crate) mod fork;

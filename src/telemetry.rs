@@ -1,5 +1,6 @@
 //! A router's telemetry: `tracing` events, metrics and statistics.
 
+pub(crate) mod class;
 mod emit;
 pub(crate) mod events;
 #[cfg(feature = "metrics")]

@@ -110,12 +110,16 @@ tests:
             exp_annotations:
               summary: "shop: node a cannot keep up with its callers"
 
-  - name: a hung holder beside a leader
+  - name: hung holders beside a leader and the owner of a partition
     interval: 30s
     input_series:
       - series: 'ringlock_oldest_lease_seconds{job="shop",instance="1",kind="reader"}'
         values: 0+30x200
       - series: 'ringlock_oldest_lease_seconds{job="shop",instance="2",kind="election"}'
+        values: 0+30x200
+      - series: 'ringlock_oldest_lease_seconds{job="shop",instance="3",kind="lock",class="partition"}'
+        values: 0+30x200
+      - series: 'ringlock_oldest_lease_seconds{job="shop",instance="3",kind="lock",class="export"}'
         values: 0+30x200
     alert_rule_test:
       - eval_time: 59m
@@ -126,3 +130,6 @@ tests:
           - exp_labels: { job: shop, instance: "1", kind: reader, severity: warning }
             exp_annotations:
               summary: "shop: 1 has held a reader lease for over an hour"
+          - exp_labels: { job: shop, instance: "3", kind: lock, class: export, severity: warning }
+            exp_annotations:
+              summary: "shop: 3 has held a lock lease for over an hour"

@@ -7,32 +7,19 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::BoxFuture;
 
 use crate::error::Error;
-use crate::proto::lease::Fence;
 use crate::runtime::fork::{ProcessOrigin, SameProcess};
-use crate::telemetry::events;
 use crate::telemetry::handles;
-use crate::telemetry::span::CallSpan;
 
 /// A running acquire: the future of [`Acquire`](crate::Acquire),
-/// [`AcquireAll`](crate::AcquireAll) and [`AcquirePermit`](crate::AcquirePermit).
+/// [`AcquireAll`](crate::AcquireAll), [`AcquireSome`](crate::AcquireSome) and [`AcquirePermit`](crate::AcquirePermit).
 ///
 /// # Cancel safety
 /// The same as for the acquire that it was made from.
 #[must_use = "an acquire does nothing until it is awaited"]
 pub struct Acquiring<T>(SameProcess<BoxFuture<'static, Result<T, Error>>>);
 
-impl<T: 'static> Acquiring<T> {
-    /// Wraps `work`, and records its result in `span` if the call is traced.
-    pub(crate) fn new(
-        origin: &ProcessOrigin,
-        span: Option<CallSpan>,
-        work: impl Future<Output = Result<T, Error>> + Send + 'static,
-        fence: fn(&T) -> Option<Fence>,
-    ) -> Self {
-        let work: BoxFuture<'static, _> = match span {
-            None => Box::pin(work),
-            Some(span) => Box::pin(events::traced(span, work, fence)),
-        };
+impl<T> Acquiring<T> {
+    pub(crate) fn new(origin: &ProcessOrigin, work: BoxFuture<'static, Result<T, Error>>) -> Self {
         Self(SameProcess::new(origin, work, || Err(Error::Forked)))
     }
 }

@@ -71,6 +71,14 @@ pub(crate) struct AcquireCall<'a> {
     pub(crate) limits: Limits,
 }
 
+/// An attempt whose requests have been submitted. Dropping it abandons the attempt.
+pub(super) struct StartedAttempt {
+    pending: PendingAttempt,
+    lease: Arc<Lease>,
+    /// When the caller stops waiting for the router's tasks, if they run on another runtime.
+    own_limit: Option<Instant>,
+}
+
 impl Call for Acquire {
     type Held = Guard;
 
@@ -199,6 +207,7 @@ impl AcquireCall<'_> {
             ttl: self.limits.ttl,
             keep_alive: self.keep_alive_from(now),
             is_reader: self.call.is_shared(),
+            class: rare.class,
         };
         match idle.pass_to_next_caller(self.call.holder_text().as_deref(), next, now) {
             Ok((lease, fence)) => Some(self.call.guard(Granted { lease, fence })),
@@ -269,22 +278,48 @@ impl AcquireCall<'_> {
             Some(pace) => Box::pin(pace.window.acquire()).await.ok(),
             None => None,
         };
+        let result = self
+            .await_attempt(self.start_attempt(waits_for_readers))
+            .await;
+        if let Some(pace) = &self.call.rare().attempt_limiter {
+            pace.set_silent(result.as_ref().is_err_and(|failed| failed.has_timed_out()));
+        }
+        result
+    }
+
+    /// Sends the requests of an attempt.
+    #[inline]
+    pub(super) fn start_attempt(&self, waits_for_readers: bool) -> StartedAttempt {
         let now = clock::now();
         let lease = self.candidate(self.call.leases.nodes(), waits_for_readers, now);
         let instead_of = self.call.rare().previous_token.as_ref();
         let is_on_other_runtime = self.call.leases.lifecycle().is_on_other_runtime();
-        let attempt =
-            PendingAttempt::start(&lease, instead_of, self.answer_by(is_on_other_runtime, now));
-        let outcome = if is_on_other_runtime {
+        let limit = self.answer_by(is_on_other_runtime, now);
+        StartedAttempt {
+            pending: PendingAttempt::start(&lease, instead_of, limit),
             // Node timeouts fire on the router's runtime. If that runtime has stopped, a caller
             // on another one would wait forever without its own timer.
-            let limit = self.runtime_deadline(&lease, now);
-            let attempt = Box::pin(self.call.leases.lifecycle().await_tasks(attempt, limit));
-            attempt.await.flatten()
-        } else {
-            attempt.await
+            own_limit: is_on_other_runtime.then(|| self.runtime_deadline(&lease, now)),
+            lease,
+        }
+    }
+
+    /// Waits for the outcome of an attempt.
+    #[inline]
+    pub(super) async fn await_attempt(
+        &self,
+        started: StartedAttempt,
+    ) -> Result<Granted, Box<FailedAttempt>> {
+        let outcome = match started.own_limit {
+            Some(limit) => {
+                let lifecycle = self.call.leases.lifecycle();
+                let attempt = Box::pin(lifecycle.await_tasks(started.pending, limit));
+                attempt.await.flatten()
+            }
+            None => started.pending.await,
         };
-        let result = match outcome {
+        let lease = started.lease;
+        match outcome {
             Some(Err(denied)) if self.is_adoption() => {
                 let failed = FailedAttempt::from_denied_adoption(&lease, denied);
                 events::refused(&lease.key, &failed.error);
@@ -292,11 +327,7 @@ impl AcquireCall<'_> {
             }
             Some(outcome) => record_outcome(lease, outcome),
             None => Err(Box::new(FailedAttempt::runtime_stopped(&lease))),
-        };
-        if let Some(pace) = &self.call.rare().attempt_limiter {
-            pace.set_silent(result.as_ref().is_err_and(|failed| failed.has_timed_out()));
         }
-        result
     }
 
     /// Returns when a caller on another runtime concludes that the router's runtime has stopped.
@@ -481,7 +512,7 @@ impl AcquireCall<'_> {
     /// Fails if a granted lease has ended before its caller gets it. The call may not have been
     /// polled for a whole TTL, or the grant may have used up all of `max_hold`.
     pub(super) fn check_still_valid(&self, guard: &Guard) -> Result<(), Error> {
-        let Some(reason) = guard.lease().check_unused() else {
+        let Some(reason) = guard.lease().check_unused(clock::now()) else {
             return Ok(());
         };
         let (key, ttl, rare) = (self.key.clone(), self.limits.ttl.get(), self.call.rare());

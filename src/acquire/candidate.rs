@@ -12,7 +12,8 @@ use crate::lease::state::Lease;
 use crate::proto::lease::{Mode, RecallId, Token, Ttl, with_note};
 use crate::proto::lease_record::state::{KeepAlive, Terms};
 use crate::proto::time::Instant;
-use crate::telemetry::metrics::LockKind;
+use crate::telemetry::metrics::{LockKind, Series};
+use crate::telemetry::stats::CallMetrics;
 
 /// The maximum lifetime of a waiting writer's intent, which keeps new readers out (W2).
 const MAX_INTENT_TTL: Duration = Duration::from_secs(1);
@@ -32,6 +33,15 @@ impl Acquire {
         } else {
             LockKind::Lock
         }
+    }
+
+    fn series(&self, kind: LockKind) -> Series {
+        let class = self.rare().class;
+        Series { kind, class }
+    }
+
+    pub(super) fn begin_metrics(&self, kind: LockKind) -> CallMetrics {
+        CallMetrics::begin(self.leases.counters(), self.series(kind))
     }
 
     /// Returns the holder's label, followed by its note if it has one.
@@ -94,14 +104,11 @@ impl AcquireCall<'_> {
             keep_alive: self.keep_alive_from(now),
             reserve,
         };
+        let kind = (key.as_permit()).map_or_else(|| call.kind(), |_| LockKind::Permit);
         Lease::new(
             Arc::clone(context),
             view_nodes,
-            (
-                key,
-                key.as_permit()
-                    .map_or_else(|| call.kind(), |_| LockKind::Permit),
-            ),
+            (key, call.series(kind)),
             token,
             terms,
             retained,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
@@ -79,6 +80,14 @@ impl KeyHolder {
     }
 }
 
+/// Which replies of a key's nodes to wait for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Replies {
+    All,
+    /// Only as many as it takes to tell whether the key is free.
+    Decisive,
+}
+
 /// The replies of a key's nodes.
 struct Answers {
     placement: Placement,
@@ -90,12 +99,15 @@ struct Answers {
 impl Leases {
     /// See [`Router::inspect`](crate::Router::inspect).
     pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<HeldKey>, Error> {
-        if let Some(mut lock) = self.find_holder(key).await? {
+        if let Some(mut lock) = self.find_holder(key, Replies::All).await? {
             self.add_crowd(key, &mut lock).await;
             return Ok(Some(lock));
         }
         let permits = self.nodes().view.permits(key);
-        let find = async |number| self.find_holder(&key.permit(Permit::Number(number))).await;
+        let find = async |number| {
+            let key = key.permit(Permit::Number(number));
+            self.find_holder(&key, Replies::All).await
+        };
         let found = try_join_all((0..permits.unwrap_or(0)).map(find)).await?;
         let mut found = found.into_iter().flatten();
         let Some(mut held) = found.next() else {
@@ -135,12 +147,16 @@ impl Leases {
     }
 
     /// Describes the lock or the permit `key`, without its readers and its wait queue.
-    pub(super) async fn find_holder(&self, key: &Key) -> Result<Option<HeldKey>, Error> {
+    pub(super) async fn find_holder(
+        &self,
+        key: &Key,
+        replies: Replies,
+    ) -> Result<Option<HeldKey>, Error> {
         let mut restarts = 0;
         loop {
             self.connected(None).await?;
             let view_nodes = self.nodes();
-            let answers = self.ask_holders(&view_nodes, key).await?;
+            let answers = self.ask_holders(&view_nodes, key, replies).await;
             let refusals = answers.refusals.clone();
             // With a replica down, the others disagree while a grant or release is on its way.
             let is_changing = !answers.holders.is_empty() && !answers.free.is_empty();
@@ -153,7 +169,7 @@ impl Leases {
         }
     }
 
-    async fn ask_holders(&self, view_nodes: &ViewNodes, key: &Key) -> Result<Answers, Error> {
+    async fn ask_holders(&self, view_nodes: &ViewNodes, key: &Key, replies: Replies) -> Answers {
         let ttl = self.defaults.ttl.at_most(view_nodes.view.max_ttl());
         let deadline = view_nodes.deadline(ttl, clock::now(), None);
         let placement = view_nodes.view.place(key);
@@ -163,8 +179,14 @@ impl Leases {
             let handle = view_nodes.handle(node);
             (node, node::call(&*handle.node, request, deadline).await)
         };
-        let answers = join_all(placement.nodes().iter().map(ask)).await;
-        Ok(Answers::new(placement, answers))
+        let mut pending: FuturesUnordered<_> = placement.nodes().iter().map(ask).collect();
+        let mut answers = Answers::new(placement);
+        while !(replies == Replies::Decisive && answers.are_decisive())
+            && let Some((node, answer)) = pending.next().await
+        {
+            answers.add(node, answer);
+        }
+        answers
     }
 
     /// Adds the local waiter count and idle state to `held`.
@@ -185,25 +207,29 @@ impl Leases {
 }
 
 impl Answers {
-    fn new(placement: Placement, answers: Vec<(NodeIndex, Answer)>) -> Self {
-        let mut all = Self {
+    fn new(placement: Placement) -> Self {
+        Self {
             placement,
             holders: Vec::new(),
             free: VoterSet::NONE,
             refusals: Vec::new(),
-        };
-        for (node, answer) in answers {
-            match answer {
-                Ok(Reply::Holder(Some(holder))) => all.holders.push((node, holder)),
-                Ok(Reply::Holder(None)) => {
-                    all.free = placement
-                        .voter(node)
-                        .map_or(all.free, |voter| all.free.with(voter));
-                }
-                other => all.refusals.push((node, Refusal::from_answer(other))),
-            }
         }
-        all
+    }
+
+    fn add(&mut self, node: NodeIndex, answer: Answer) {
+        match answer {
+            Ok(Reply::Holder(Some(holder))) => self.holders.push((node, holder)),
+            Ok(Reply::Holder(None)) => {
+                let voter = self.placement.voter(node);
+                self.free = voter.map_or(self.free, |voter| self.free.with(voter));
+            }
+            other => self.refusals.push((node, Refusal::from_answer(other))),
+        }
+    }
+
+    /// Returns true if further replies cannot change whether the key is free.
+    fn are_decisive(&self) -> bool {
+        self.placement.has_quorum(self.free) || self.placement.is_blocked_by(self.voters(|_| true))
     }
 
     /// Returns the holder on a majority of the nodes. Without one, returns `None` if a majority is

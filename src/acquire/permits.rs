@@ -15,6 +15,7 @@ use std::time::Duration;
 use self::call::AcquirePermitCall;
 pub use self::guard::PermitGuard;
 pub(crate) use self::lane::Semaphores;
+use crate::acquire::many::GuardSet;
 use crate::acquire::settings::settings;
 use crate::acquire::wrapper::{self, Call};
 use crate::acquire::{Acquire, Acquiring};
@@ -185,6 +186,7 @@ settings! {
         max_hold(limit: Duration);
         label(label: &str);
         note(note: &str);
+        class(class: &str);
         cancel_on_loss();
     }
 }
@@ -325,11 +327,9 @@ impl Call for AcquirePermit {
         for guard in &guards {
             call.call_for(&call.semaphore).check_still_valid(guard)?;
         }
-        guards.iter().for_each(|guard| guard.begin(None));
-        metrics.granted(|| clock::now().saturating_since(call.limits.started));
-        guards.iter().for_each(Guard::announce);
+        let leases = GuardSet::begin(guards, call.limits.started, metrics);
         let timer = self.semaphores.history.start_hold(&call.semaphore);
-        Ok(PermitGuard::new(guards, timer))
+        Ok(PermitGuard::new(leases, timer))
     }
 }
 
@@ -375,12 +375,10 @@ impl IntoFuture for AcquirePermit {
     type IntoFuture = Acquiring<PermitGuard>;
 
     fn into_future(self) -> Acquiring<PermitGuard> {
-        let origin = self.each.leases.lifecycle().origin.clone();
         let span = self.key.as_ref().ok().and_then(|key| {
             let replicas = || self.each.leases.nodes().view.replicas(key);
             events::acquire(1, Some((key, &replicas)))
         });
-        let fence = |permit: &PermitGuard| Some(permit.fence());
-        Acquiring::new(&origin, span, wrapper::run(self), fence)
+        wrapper::start(self, span, |permit: &PermitGuard| Some(permit.fence()))
     }
 }

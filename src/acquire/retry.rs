@@ -78,6 +78,11 @@ impl RetryPolicy {
         }
     }
 
+    /// Returns true if the call skips a busy key, because it makes only one attempt.
+    pub(crate) fn skips(&self) -> bool {
+        self.max_attempts() == Some(1)
+    }
+
     /// Returns the call's deadline. A call with only an attempt limit also needs one, because it
     /// may wait in the local queue. It gets the longest time that its attempts could take.
     pub(crate) fn deadline(&self, started: Instant, node_timeout: Duration) -> Option<Instant> {

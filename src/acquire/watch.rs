@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_core::Stream;
 use futures_util::future::BoxFuture;
 
-use crate::acquire::inspect::HeldKey;
+use crate::acquire::inspect::{HeldKey, Replies};
 use crate::clock;
 use crate::error::Error;
 use crate::lease::leases::Leases;
@@ -92,7 +92,7 @@ impl KeyWatch {
             Err(error) => return (Err(error.clone()), None),
         };
         loop {
-            let mut found = self.leases.find_holder(&key).await;
+            let mut found = self.leases.find_holder(&key, Replies::All).await;
             let now = match &found {
                 Err(error) if !error.is_transient() => return (found, None),
                 Err(_) => Reported::Error,

@@ -7,8 +7,10 @@ use tokio::task::coop;
 
 use crate::acquire::{Acquire, Acquiring};
 use crate::error::Error;
-use crate::proto::lease::Key;
+use crate::proto::lease::{Fence, Key};
+use crate::telemetry::events;
 use crate::telemetry::metrics::LockKind;
+use crate::telemetry::span::CallSpan;
 use crate::telemetry::stats::CallMetrics;
 
 /// The builder of one kind of lock.
@@ -42,31 +44,52 @@ pub(super) trait Call: IntoFuture<IntoFuture = Acquiring<Self::Held>> {
     }
 }
 
+/// Returns the future of `call`, which records its result in `span` if the call is traced.
+#[inline]
+pub(super) fn start<C: Call + Send + Sync + 'static>(
+    call: C,
+    span: Option<CallSpan>,
+    fence: fn(&C::Held) -> Option<Fence>,
+) -> Acquiring<C::Held> {
+    let origin = call.settings().leases.lifecycle().origin.clone();
+    let skips = call.settings().retry.skips();
+    match span {
+        None => Acquiring::new(&origin, Box::pin(run(call))),
+        Some(span) => {
+            let traced = events::traced(span, skips, run(call), fence);
+            Acquiring::new(&origin, Box::pin(traced))
+        }
+    }
+}
+
 /// Runs `call` to completion.
 #[allow(
     clippy::manual_async_fn,
     reason = "an async fn would store `call` twice"
 )]
-pub(super) fn run<C: Call>(mut call: C) -> impl Future<Output = Result<C::Held, Error>> {
+fn run<C: Call>(mut call: C) -> impl Future<Output = Result<C::Held, Error>> {
     async move {
         // With retained leases or in-memory nodes, a call may never wait. Without this yield point,
         // a task that acquires in a loop would starve other tasks.
         coop::consume_budget().await;
         call.settings().leases.flush_at_exit();
-        let mut metrics = CallMetrics::begin(call.settings().leases.counters(), call.kind());
+        let mut metrics = call.settings().begin_metrics(call.kind());
         if !call.settings().leases.readiness.is_connected() && call.first_key().is_some() {
             let connected = Box::pin(async {
                 let key = call.first_key().cloned();
                 call.settings_mut().await_connect(key).await
             })
             .await;
-            connected.map_err(|error| metrics.failed(error))?;
+            connected.map_err(|error| metrics.failed(error, false))?;
         }
         let _active = call.settings().leases.active_calls.enter();
         // The box keeps the error out of this future, which every waiter has.
         let failure = match call.take(&mut metrics).await {
             Ok(held) => return Ok(held),
-            Err(error) => Box::pin(second_try(&call, metrics.failed(error))),
+            Err(error) => {
+                let error = metrics.failed(error, call.settings().retry.skips());
+                Box::pin(second_try(&call, error))
+            }
         };
         failure.await
     }

@@ -29,8 +29,16 @@ pub struct AcquireAll {
     home: Arc<BackgroundRuntime>,
 }
 
+/// A builder that locks the first free keys of a list. Set any options, then call [`lock`](Self::lock).
+#[must_use = "an acquire does nothing until it locks"]
+#[derive(Debug)]
+pub struct AcquireSome {
+    call: crate::AcquireSome,
+    home: Arc<BackgroundRuntime>,
+}
+
 /// A builder for a blocking acquire of several independent keys. Set any options, then iterate over
-/// the results.
+/// the results, or call [`lock`](Self::lock).
 #[must_use = "an acquire does nothing until it is iterated"]
 #[derive(Debug)]
 pub struct AcquireMany<K> {
@@ -53,6 +61,7 @@ macro_rules! calls {
 calls! {
     [] Acquire;
     [] AcquireAll;
+    [] AcquireSome;
     [] AcquirePermit;
     [K] AcquireMany;
 }
@@ -70,6 +79,7 @@ settings! {
         label(label: &str);
         shared();
         note(note: &str);
+        class(class: &str);
         at_least(time: Duration);
         grace(time: Duration);
     }
@@ -85,6 +95,18 @@ settings! {
         label(label: &str);
         reading(keys: impl IntoIterator<Item = impl IntoKey>);
         note(note: &str);
+        class(class: &str);
+    }
+    [] AcquireSome.call, like AcquireSome {
+        limit(keys: usize);
+        ttl(ttl: Duration);
+        keep_alive();
+        keep_alive_every(interval: Duration);
+        max_hold(limit: Duration);
+        retain(time: Duration);
+        label(label: &str);
+        note(note: &str);
+        class(class: &str);
     }
     [] AcquirePermit.call, like AcquirePermit {
         weight(permits: u16);
@@ -96,6 +118,7 @@ settings! {
         max_hold(limit: Duration);
         label(label: &str);
         note(note: &str);
+        class(class: &str);
     }
     [K] AcquireMany.call, like AcquireMany {
         ttl(ttl: Duration);
@@ -109,6 +132,7 @@ settings! {
         label(label: &str);
         shared();
         note(note: &str);
+        class(class: &str);
     }
 }
 
@@ -155,46 +179,71 @@ impl Acquire {
     }
 }
 
-impl AcquireAll {
-    /// Acquires all keys, blocking while other callers hold any of them.
-    ///
-    /// # Errors
-    /// Like [`ringlock::AcquireAll`](crate::AcquireAll).
-    pub fn lock(self) -> Result<GuardSet, Error> {
-        let guards = self.home.run(self.call.into_future())??;
-        Ok(GuardSet::new(&self.home, guards))
-    }
+/// Defines the methods that run a builder whose result is a [`GuardSet`].
+macro_rules! set_calls {
+    ($($owner:ident $lock:literal;)*) => {$(
+        impl $owner {
+            #[doc = $lock]
+            ///
+            /// # Errors
+            #[doc = concat!("Like [`ringlock::", stringify!($owner), "`](crate::", stringify!($owner), ").")]
+            pub fn lock(self) -> Result<GuardSet, Error> {
+                let guards = self.home.run(self.call.into_future())??;
+                Ok(GuardSet::new(&self.home, guards))
+            }
 
-    /// Acquires all keys, runs `work` on the calling thread while their leases are renewed, and
-    /// releases them.
-    ///
-    /// # Errors
-    /// Like [`ringlock::Router::scope`](crate::Router::scope).
-    pub fn scope<T, E: From<Error>>(
-        self,
-        work: impl FnOnce(&GuardSet) -> Result<T, E>,
-    ) -> Result<T, E> {
-        flatten(self.with(work))
-    }
+            /// Acquires the keys, runs `work` on the calling thread while their leases are renewed, and
+            /// releases them.
+            ///
+            /// # Errors
+            /// Like [`ringlock::Router::scope`](crate::Router::scope).
+            pub fn scope<T, E: From<Error>>(
+                self,
+                work: impl FnOnce(&GuardSet) -> Result<T, E>,
+            ) -> Result<T, E> {
+                flatten(self.with(work))
+            }
 
-    /// Runs `work` on the calling thread while all leases are renewed, then releases them.
-    ///
-    /// # Errors
-    /// Like [`ringlock::AcquireAll::with`](crate::AcquireAll::with).
-    pub fn with<T>(mut self, work: impl FnOnce(&GuardSet) -> T) -> Result<T, WithError<T>> {
-        self.call = self.call.kept_alive();
-        let guards = self.lock().map_err(WithError::NotRun)?;
-        let output = work(&guards);
-        WithError::unless_lost(output, guards.release_and_check())
-    }
+            /// Runs `work` on the calling thread while all leases are renewed, then releases them.
+            ///
+            /// # Errors
+            /// Like [`ringlock::AcquireAll::with`](crate::AcquireAll::with).
+            pub fn with<T>(mut self, work: impl FnOnce(&GuardSet) -> T) -> Result<T, WithError<T>> {
+                self.call = self.call.kept_alive();
+                let guards = self.lock().map_err(WithError::NotRun)?;
+                let output = work(&guards);
+                WithError::unless_lost(output, guards.release_and_check())
+            }
 
-    /// Like [`with`](Self::with), for work that can fail; see
-    /// [`ringlock::Router::run`](crate::Router::run).
+            /// Like [`with`](Self::with), for work that can fail; see
+            /// [`ringlock::Router::run`](crate::Router::run).
+            ///
+            /// # Errors
+            /// Like [`ringlock::Router::run`](crate::Router::run).
+            pub fn run<T>(self, work: impl FnOnce(&GuardSet) -> Fallible<T>) -> Result<T, Error> {
+                flatten_fallible(self.with(work))
+            }
+        }
+    )*};
+}
+
+set_calls! {
+    AcquireAll "Acquires all keys, blocking while other callers hold any of them.";
+    AcquireSome "Acquires the free keys.";
+}
+
+impl<K: IntoKey + Clone + Send + 'static> AcquireMany<K> {
+    /// Returns a result for each key, in the order of the keys, like an awaited
+    /// [`ringlock::AcquireMany`](crate::AcquireMany).
     ///
     /// # Errors
-    /// Like [`ringlock::Router::run`](crate::Router::run).
-    pub fn run<T>(self, work: impl FnOnce(&GuardSet) -> Fallible<T>) -> Result<T, Error> {
-        flatten_fallible(self.with(work))
+    /// [`Error::Forked`]. Every other error is the result of a key.
+    pub fn lock(self) -> Result<Vec<(K, Result<Guard, Error>)>, Error> {
+        let results = self.home.run(self.call.into_future())?.into_iter();
+        let wrap = |guard| Guard::new(&self.home, guard);
+        Ok(results
+            .map(|(key, result)| (key, result.map(wrap)))
+            .collect())
     }
 }
 

@@ -168,6 +168,26 @@ impl Deref for GuardSet {
     }
 }
 
+/// Takes the set apart. Each guard is then held, lost and released by itself.
+impl IntoIterator for GuardSet {
+    type Item = Guard;
+    type IntoIter = std::vec::IntoIter<Guard>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        let Held { guard: set, home } = self.0;
+        Vec::from_iter(set.into_iter().map(|guard| Guard::new(&home, guard))).into_iter()
+    }
+}
+
+impl<'a> IntoIterator for &'a GuardSet {
+    type Item = &'a crate::Guard;
+    type IntoIter = std::slice::Iter<'a, crate::Guard>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter()
+    }
+}
+
 impl From<&Guard> for Fence {
     fn from(guard: &Guard) -> Self {
         guard.fence()

@@ -157,7 +157,7 @@ impl PermitGuard {
 
     /// Releases the permit. Returns its key and the reason if the permit was already lost.
     fn release_and_check(self) -> Option<(Key, Loss)> {
-        let key = self.key().clone();
+        let key = self.first().key().clone();
         let ended = self.0.end(crate::PermitGuard::give_back);
         ended.unwrap_or(Some((key, Loss::Forked)))
     }

@@ -12,6 +12,7 @@ use crate::error::{Causes, Error, Loss};
 use crate::lease::leases::Leases;
 use crate::lease::lifecycle::renewal::Renewals;
 use crate::lease::local_queue::ticket::Ticket;
+use crate::lease::set_warning::SetWarning;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Fence, HandedOver, Key, Ttl};
 use crate::proto::lease_record::state::LeaseState;
@@ -133,8 +134,11 @@ impl Guard {
 
     /// Keeps the turn while the lease lasts: other callers of this process queue
     /// behind it.
-    pub(crate) fn hold(&self, ticket: Ticket<Lease>) {
-        self.lease.hold(ticket);
+    pub(crate) fn with_turn(self, turn: Option<Ticket<Lease>>) -> Self {
+        if let Some(ticket) = turn {
+            self.lease.hold(ticket);
+        }
+        self
     }
 
     /// Returns the time from `started` to the grant.
@@ -235,15 +239,11 @@ impl Guard {
 
     /// Returns why the lease has ended, or `None` while it is valid.
     pub fn loss(&self) -> Option<Loss> {
-        if self.is_forked_child() {
-            Some(Loss::Forked)
-        } else {
-            self.lease.check(clock::now())
-        }
+        self.lease.loss(clock::now())
     }
 
     /// Returns true in a forked child of the process that owns the lease.
-    pub(super) fn is_forked_child(&self) -> bool {
+    pub(crate) fn is_forked_child(&self) -> bool {
         self.lifecycle().origin.is_forked_child()
     }
 
@@ -454,7 +454,7 @@ impl Guard {
     /// Like `release`, but also returns the reason if the lease had already ended.
     pub(crate) async fn release_with_loss(self) -> Result<(Released, Option<Loss>), Error> {
         self.lifecycle().check_origin()?;
-        let ended = self.end().await;
+        let ended = self.end(None).await;
         handles::report_after_call();
         Ok(ended)
     }
@@ -469,11 +469,25 @@ impl Guard {
         (loss, self.lease.leave(now))
     }
 
-    /// Ends the lease for this holder. The last holder waits for the nodes' replies to the release.
-    async fn end(mut self) -> (Released, Option<Loss>) {
+    /// Ends the lease for this holder at once. In the returned future, the last holder waits for the nodes'
+    /// replies to the release. Must not be called in a forked child.
+    pub(crate) fn end(
+        mut self,
+        warning: Option<&SetWarning>,
+    ) -> impl Future<Output = (Released, Option<Loss>)> {
         let now = clock::now();
-        let lease = Arc::clone(&self.lease);
         let (loss, is_last) = self.leave(now);
+        self.await_release(now, loss, is_last, warning)
+    }
+
+    async fn await_release(
+        self,
+        now: Instant,
+        loss: Option<Loss>,
+        is_last: bool,
+        warning: Option<&SetWarning>,
+    ) -> (Released, Option<Loss>) {
+        let lease = &self.lease;
         // `None` if the entries are kept, or other readers still hold them.
         let outcome = if is_last {
             let limit = now + 2 * lease.view_nodes.node_timeout(lease.ttl);
@@ -491,7 +505,11 @@ impl Guard {
             None | Some(ReleaseOutcome::Released) => (Released::InTime, None),
             Some(ReleaseOutcome::TooLate { is_taken }) => {
                 lease.context.counters.gone.increment();
-                events::released_too_late(&lease.key, self.fence);
+                events::released_too_late(
+                    &lease.key,
+                    self.fence,
+                    warning.is_none_or(SetWarning::claim),
+                );
                 let loss = if is_taken {
                     Loss::TakenOver
                 } else {

@@ -17,6 +17,7 @@ use crate::lease::context::LeaseContext;
 use crate::lease::local_queue::ticket::{HeldTurn, Ticket};
 use crate::lease::reuse::retained::{FENCE_BLOCK_SIZE, Retained};
 use crate::lease::reuse::sharing::Sharing;
+use crate::lease::set_warning::SetWarning;
 use crate::proto::lease::{Key, Loss, Mode, Token, Ttl};
 use crate::proto::lease_record::state::{LeaseState, Terms};
 use crate::proto::operation::acquire::{AcquireParams, Denied, Grant};
@@ -24,7 +25,7 @@ use crate::proto::operation::release::ReleaseVotes;
 use crate::proto::time::Instant;
 use crate::runtime::helper::without_blocking;
 use crate::runtime::wake::Caller;
-use crate::telemetry::metrics::LockKind;
+use crate::telemetry::metrics::Series;
 use crate::telemetry::stats::Counters;
 
 /// One lease, from before its attempt until after its release.
@@ -33,7 +34,7 @@ pub(crate) struct Lease {
     pub(crate) context: Arc<LeaseContext>,
     pub(crate) view_nodes: Arc<ViewNodes>,
     pub(crate) key: Key,
-    pub(crate) kind: LockKind,
+    pub(crate) series: Series,
     pub(crate) token: Token,
     /// A copy of the TTL in the lease's terms, so that requests can read it without the lock.
     pub(crate) ttl: Ttl,
@@ -75,6 +76,7 @@ pub(super) struct Holding {
     turn: Option<HeldTurn<Lease>>,
     /// Wakes the scope whose work runs under the lease, if the lease is lost.
     pub(super) scope: Option<Waker>,
+    warning: Option<SetWarning>,
 }
 
 /// The outcome of a single-node attempt, and the task that awaits it.
@@ -110,7 +112,7 @@ impl State {
     pub(super) fn update<T>(
         &mut self,
         counters: &Counters,
-        kind: LockKind,
+        series: Series,
         change: impl FnOnce(&mut LeaseState<Arc<ViewNodes>>) -> T,
     ) -> T {
         let standing = |lease_state: &LeaseState<_>| {
@@ -129,9 +131,9 @@ impl State {
             _ => {}
         }
         match (before.0, after.0) {
-            (false, true) => without_blocking(|| counters.begin_hold(kind)),
+            (false, true) => without_blocking(|| counters.begin_hold(series)),
             (true, false) => {
-                without_blocking(|| counters.end_hold(kind));
+                without_blocking(|| counters.end_hold(series));
                 self.wake_scope();
             }
             _ => {}
@@ -178,7 +180,7 @@ impl Lease {
     pub(crate) fn new(
         context: Arc<LeaseContext>,
         view_nodes: Arc<ViewNodes>,
-        (key, kind): (&Key, LockKind),
+        (key, series): (&Key, Series),
         token: Token,
         terms: Terms,
         retained: Option<Arc<Retained>>,
@@ -196,7 +198,7 @@ impl Lease {
             )),
             view_nodes,
             key: key.clone(),
-            kind,
+            series,
             sharing: Sharing::from_mode(token.mode()),
             token,
             retained,
@@ -213,7 +215,22 @@ impl Lease {
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut LeaseState<Arc<ViewNodes>>) -> T) -> T {
         self.state
             .lock()
-            .update(&self.context.counters, self.kind, change)
+            .update(&self.context.counters, self.series, change)
+    }
+
+    /// Makes the lease report its loss through the `warning` of a set, or by itself.
+    pub(crate) fn share_warning(&self, warning: Option<&SetWarning>) {
+        if let Phase::Held(holding) = &mut self.state.lock().phase {
+            holding.warning = warning.cloned();
+        }
+    }
+
+    /// Returns true if the lease's loss needs a warning: it is the first of its set, or in no set.
+    pub(super) fn claim_warning(&self) -> bool {
+        match &self.state.lock().phase {
+            Phase::Held(holding) => holding.warning.as_ref().is_none_or(SetWarning::claim),
+            Phase::Asked(_) | Phase::Released(_) => true,
+        }
     }
 
     /// Returns the parameters of the lease's attempt.

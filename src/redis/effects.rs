@@ -32,7 +32,7 @@ pub(super) fn may_delete(command: &Command<'_>) -> bool {
 }
 
 /// Returns true if the command may delete a key, or give it an expiry.
-pub(super) fn may_end_key(command: &Command<'_>) -> bool {
+fn may_end_key(command: &Command<'_>) -> bool {
     match &*command.name {
         "SET" => command.has_option(3, &["EX", "PX", "EXAT", "PXAT"]),
         "SETEX" | "PSETEX" => true,
@@ -52,5 +52,44 @@ pub(super) fn conflicts_with_migration(command: &Command<'_>) -> bool {
         "FLUSHALL" | "FLUSHDB" | "SWAPDB" => true,
         "SORT" | "SORT_RO" => command.parts.iter().any(reads_hashes),
         _ => false,
+    }
+}
+
+/// What a resource's commands do to its data. The more the script knows, the fewer TTLs it must read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outlook {
+    /// The key with the resource's name is left without an expiry.
+    Lasting,
+    /// Every command adds data, and sets no expiry.
+    Adds,
+    /// A command may delete a key, or give it an expiry.
+    Ends,
+    Unknown,
+}
+
+impl Outlook {
+    pub(super) fn new(resource: &[u8], commands: &[Command<'_>]) -> Self {
+        let replaces = |it: &Command<'_>| {
+            it.name == "SET" && matches!(it.parts[..], [_, key, _] if key == resource)
+        };
+        if commands.iter().any(may_end_key) {
+            Self::Ends
+        } else if commands.iter().any(replaces) {
+            Self::Lasting
+        } else if commands.iter().all(|it| effect(it) == Some(Effect::Add)) {
+            Self::Adds
+        } else {
+            Self::Unknown
+        }
+    }
+
+    /// Returns the script's name for the outlook.
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Self::Lasting => "lasting",
+            Self::Adds => "adds",
+            Self::Ends => "ends",
+            Self::Unknown => "",
+        }
     }
 }

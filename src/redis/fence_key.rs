@@ -11,39 +11,46 @@ use crc16::{State, XMODEM};
 const SLOTS: u16 = 16_384;
 
 /// The keys that a fenced write uses besides those of its commands.
-#[derive(Clone, Debug)]
-pub(super) struct FenceKeys {
-    /// Stores the highest fence.
+#[derive(Debug)]
+pub(super) struct FenceKeys<'a> {
+    resource: &'a [u8],
+    /// Stores the highest fence. The script reads the resource's name from it.
     pub(super) primary: Vec<u8>,
     /// The usual name of the fence key, if that is in another hash slot. Outside a cluster it is
     /// checked and written too, because earlier versions know no other.
     pub(super) secondary: Option<Vec<u8>>,
-    /// A key that never exists between scripts.
-    pub(super) scratch: Vec<u8>,
 }
 
-impl FenceKeys {
-    pub(super) fn new(resource: &[u8]) -> Self {
-        let (usual, ending) = match hash_tag(resource) {
+impl<'a> FenceKeys<'a> {
+    pub(super) fn new(resource: &'a [u8]) -> Self {
+        let tag = hash_tag(resource);
+        let usual = match tag {
             // Without the colon, `{a}` and `a` would share a fence key.
-            Some(_) => ([resource, b":!f"].concat(), b":!f"),
-            None => ([b"{", resource, b"}!f"].concat(), b"}!f"),
+            Some(_) => [resource, b":!f"].concat(),
+            None => [b"{", resource, b"}!f"].concat(),
         };
-        if hash_tag(&usual) == hash_tag(resource).or(Some(resource)) {
-            return Self {
-                // Same prefix and suffix as the fence key, so the same ACL patterns match.
-                scratch: [&usual, &b"?"[..], ending].concat(),
-                primary: usual,
-                secondary: None,
-            };
-        }
-        // An empty name, or one with a `}`, cannot be a hash tag.
-        let slot = hash_slot(resource);
+        let (primary, secondary) = if hash_tag(&usual) == tag.or(Some(resource)) {
+            (usual, None)
+        } else {
+            // An empty name, or one with a `}`, cannot be a hash tag.
+            let slot = hash_slot(resource);
+            (in_slot([resource, b":!f:"].concat(), slot), Some(usual))
+        };
         Self {
-            primary: in_slot([resource, b":!f:"].concat(), slot),
-            secondary: Some(usual),
-            scratch: in_slot([resource, b":!f?"].concat(), slot),
+            resource,
+            primary,
+            secondary,
         }
+    }
+
+    /// Returns a key that never exists between scripts.
+    pub(super) fn scratch(&self) -> Vec<u8> {
+        if self.secondary.is_some() {
+            return in_slot([self.resource, b":!f?"].concat(), hash_slot(self.resource));
+        }
+        // Same prefix and suffix as the fence key, so the same ACL patterns match.
+        let ending = &self.primary[self.primary.len() - b"}!f".len()..];
+        [&self.primary, &b"?"[..], ending].concat()
     }
 }
 
@@ -118,7 +125,7 @@ mod tests {
         let mut names = vec![Vec::new()];
         while let Some(name) = names.pop() {
             let keys = FenceKeys::new(&name);
-            let slots = [&keys.primary, &keys.scratch].map(|key| hash_slot(key));
+            let slots = [&keys.primary, &keys.scratch()].map(|key| hash_slot(key));
             assert_eq!(slots, [hash_slot(&name); 2], "{}", name.escape_ascii());
             if name.len() < 6 {
                 names.extend(b"{}a".map(|next| [&name[..], &[next]].concat()));

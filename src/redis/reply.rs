@@ -1,12 +1,15 @@
 //! Converts the script's reply into the replies that the unfenced commands would have received.
 
+use std::collections::BTreeMap;
+
 use redis::{
-    ConnectionLike, ErrorKind, RedisError, RedisResult, ServerErrorKind, Value, from_redis_value,
-    parse_redis_value,
+    Cmd, ConnectionLike, ErrorKind, RedisError, RedisResult, ServerErrorKind, Value,
+    from_redis_value, parse_redis_value,
 };
 
 use super::commands::Command;
 use super::resp3;
+use super::script::Resource;
 
 /// Converts a top-level error reply into `Err`. Errors nested in an array are left in place.
 pub(super) fn checked(reply: RedisResult<Value>) -> RedisResult<Value> {
@@ -78,27 +81,50 @@ pub(super) struct Replay {
     replies: Option<Vec<Value>>,
 }
 
-impl Replay {
-    pub(super) fn new(commands: &[Command<'_>], reply: RedisResult<Value>) -> RedisResult<Self> {
-        let mut replies = match reply.map_err(with_advice)? {
-            Value::Nil => return Ok(Self { replies: None }),
-            Value::Array(replies) if replies.len() == commands.len() + 2 => replies,
-            _ => return Err(unexpected()),
-        };
-        let is_resp3 = matches!(replies.pop(), Some(Value::Map(_)));
-        let failed: Vec<usize> = from_redis_value(replies.pop().unwrap_or_default())?;
-        for number in failed {
-            let reply = number.checked_sub(1).and_then(|at| replies.get_mut(at));
-            restore_error(reply.ok_or_else(unexpected)?)?;
-        }
-        for (command, reply) in commands.iter().zip(&mut replies) {
-            restore_integer(command, reply);
+/// Divides the script's `reply` among `resources`.
+pub(super) fn divide(
+    resources: &[&Resource<'_>],
+    reply: RedisResult<Value>,
+) -> RedisResult<Vec<RedisResult<Replay>>> {
+    let commands: usize = resources.iter().map(|it| it.commands.len()).sum();
+    let mut replies = match reply.map_err(with_advice)? {
+        Value::Array(replies) if replies.len() == commands + 2 => replies,
+        _ => return Err(unexpected()),
+    };
+    let refused = replies.pop().unwrap_or_default();
+    let is_resp3 = matches!(refused, Value::Map(_));
+    let mut refused: BTreeMap<usize, Value> = from_redis_value(refused)?;
+    let failed: Vec<usize> = from_redis_value(replies.pop().unwrap_or_default())?;
+    for number in failed {
+        let reply = number.checked_sub(1).and_then(|at| replies.get_mut(at));
+        restore_error(reply.ok_or_else(unexpected)?)?;
+    }
+    let mut replies = replies.into_iter();
+    let own = resources.iter().zip(1..).map(|(resource, number)| {
+        let pairs = resource.commands.iter().zip(&mut replies);
+        let replies = Some(Vec::from_iter(pairs.map(|(command, mut reply)| {
+            restore_integer(command, &mut reply);
             if is_resp3 {
-                *reply = resp3::convert(command, std::mem::take(reply));
+                reply = resp3::convert(command, reply);
             }
+            reply
+        })));
+        if let Some(mut refusal) = refused.remove(&number) {
+            restore_error(&mut refusal)?;
+            checked(Ok(refusal)).map_err(with_advice)?;
         }
-        let replies = Some(replies);
-        Ok(Self { replies })
+        Ok(Replay { replies })
+    });
+    Ok(own.collect())
+}
+
+impl Replay {
+    /// Reads the reply to a call or a transaction for one resource.
+    pub(super) fn new(resource: &Resource<'_>, reply: RedisResult<Value>) -> RedisResult<Self> {
+        if matches!(reply, Ok(Value::Nil)) {
+            return Ok(Self { replies: None });
+        }
+        divide(&[resource], reply)?.pop().ok_or_else(unexpected)?
     }
 }
 
@@ -131,6 +157,11 @@ impl ConnectionLike for Replay {
     fn req_packed_command(&mut self, _: &[u8]) -> RedisResult<Value> {
         let reply = self.replies.as_mut().and_then(Vec::pop);
         reply.ok_or_else(unexpected)
+    }
+
+    /// Saves the encoding of the command.
+    fn req_command(&mut self, _: &Cmd) -> RedisResult<Value> {
+        self.req_packed_command(&[])
     }
 
     /// For a transaction (`skip > 0`), the caller skips the replies to `MULTI` and the queued

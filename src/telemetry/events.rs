@@ -4,6 +4,7 @@
 
 use std::fmt::{self, Write};
 use std::mem::DropGuard;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
@@ -55,9 +56,22 @@ pub(crate) fn extend_failed(key: &Key, refused: usize) {
     emit!(DEBUG, LEASE, event = "extend_failed", %key, refused, "an extend failed");
 }
 
-/// A lease ended while it was held.
-pub(crate) fn lease_lost(key: &Key, fence: Option<Fence>, reason: Loss) {
-    emit!(WARN, LEASE, event = "lost", %key, fence = fence.map(field::display), %reason, "a lease was lost");
+/// A call names a class beyond the limit; reported once.
+pub(crate) fn too_many_classes(class: &str) {
+    static IS_REPORTED: AtomicBool = AtomicBool::new(false);
+    if IS_REPORTED.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    emit!(WARN, ACQUIRE, event = "too_many_classes", class = %Plain(class), "too many classes, so further ones are counted as `other`: name a class after a kind of work, not after a key");
+}
+
+/// A lease ended while it was held. `is_news` is false if another lease of its set has been reported.
+pub(crate) fn lease_lost(key: &Key, fence: Option<Fence>, reason: Loss, is_news: bool) {
+    if is_news {
+        emit!(WARN, LEASE, event = "lost", %key, fence = fence.map(field::display), %reason, "a lease was lost");
+    } else {
+        emit!(DEBUG, LEASE, event = "also_lost", %key, %reason, "another lease of a lost set was lost");
+    }
 }
 
 /// The holder releases a lease.
@@ -70,8 +84,11 @@ pub(crate) fn handed_over(key: &Key, fence: Fence) {
     emit!(DEBUG, LEASE, event = "handed_over", %key, %fence, "handed over");
 }
 
-/// The nodes no longer had a lease that should have lasted.
-pub(crate) fn released_too_late(key: &Key, fence: Fence) {
+/// The nodes no longer had a lease that should have lasted. `is_news` is as for [`lease_lost`].
+pub(crate) fn released_too_late(key: &Key, fence: Fence, is_news: bool) {
+    if !is_news {
+        return lease_lost(key, Some(fence), Loss::Gone, false);
+    }
     emit!(WARN, LEASE, event = "released_too_late", %key, %fence, "the nodes no longer had the lease although it had not expired: was it deleted manually, or was a clock stepped?");
 }
 
@@ -445,9 +462,10 @@ pub(crate) fn acquire(keys: usize, single: Option<Single<'_>>) -> Option<CallSpa
     )))
 }
 
-/// Executes `call` in its span, and records its result there.
+/// Executes `call` in its span, and records its result there. See [`Outcome::from_error`] for `skips`.
 pub(crate) async fn traced<T>(
     span: CallSpan,
+    skips: bool,
     call: impl Future<Output = Result<T, Error>>,
     fence: impl FnOnce(&T) -> Option<Fence>,
 ) -> Result<T, Error> {
@@ -459,7 +477,7 @@ pub(crate) async fn traced<T>(
     let result = span::run(span, call).await;
     *outcome = match &result {
         Ok(_) => Outcome::Granted,
-        Err(error) => Outcome::from_error(error),
+        Err(error) => Outcome::from_error(error, skips),
     };
     if let Some(fence) = result.as_ref().ok().and_then(fence) {
         span.record("fence", field::display(fence));

@@ -9,8 +9,8 @@ pub(crate) enum Kind {
     Histogram,
 }
 
-/// A label and its values; the list is empty for a label that has one value per
-/// node.
+/// A label and its values; the list is empty for a label whose values the
+/// application chooses.
 pub(crate) type Label = (&'static str, &'static [&'static str]);
 
 /// One metric.
@@ -30,7 +30,10 @@ pub(crate) struct Metric {
 pub(crate) const NODE: Label = ("node", &[]);
 
 /// The kinds of [`LockKind`](super::metrics::LockKind), in its order.
-const KIND: Label = ("kind", &["lock", "reader", "permit", "election"]);
+pub(crate) const KIND: Label = ("kind", &["lock", "reader", "permit", "election"]);
+
+/// The [`class`](crate::Acquire::class) of a call. A call without one has no such label.
+pub(crate) const CLASS: Label = ("class", &[]);
 
 macro_rules! metrics {
     ($($constant:ident = $kind:ident $name:literal [$($label:expr),*] $text:literal;)*) => {
@@ -55,9 +58,9 @@ macro_rules! metrics {
 
 metrics! {
     ACQUIRES = Counter "ringlock_acquires_total"
-        [KIND, ("outcome", &["granted", "contended", "timed_out", "no_quorum", "refused", "abandoned"])]
-        "completed calls: `acquire`, `try_acquire`, `acquire_all`, and each key of `acquire_many`";
-    ACQUIRE_WAIT = Histogram "ringlock_acquire_wait_seconds" [KIND]
+        [KIND, CLASS, ("outcome", &["granted", "contended", "timed_out", "no_quorum", "refused", "abandoned"])]
+        "completed calls: `acquire`, `try_acquire`, `acquire_all`, `try_acquire_some`, and each key of `acquire_many`";
+    ACQUIRE_WAIT = Histogram "ringlock_acquire_wait_seconds" [KIND, CLASS]
         "time from an acquire call to its grant, for successful calls";
     ATTEMPTS = Counter "ringlock_attempts_total" [("outcome", &["granted", "contended", "failed"])]
         "acquire attempts sent to the nodes, by outcome";
@@ -65,11 +68,11 @@ metrics! {
         "grants that needed a second round trip for the fencing token";
     WAITING = Gauge "ringlock_waiting" []
         "calls waiting in the process's local queue or for another holder";
-    HELD = Gauge "ringlock_held" [KIND]
+    HELD = Gauge "ringlock_held" [KIND, CLASS]
         "leases currently held";
-    OLDEST = Gauge "ringlock_oldest_lease_seconds" [KIND]
+    OLDEST = Gauge "ringlock_oldest_lease_seconds" [KIND, CLASS]
         "age of the process's oldest lease at its last renewal; 0 from its end until another is renewed";
-    HOLD = Histogram "ringlock_hold_seconds" [KIND]
+    HOLD = Histogram "ringlock_hold_seconds" [KIND, CLASS]
         "time from a grant to the end of its lease, for any reason";
     RETAINED = Counter "ringlock_retained_total" [("end", &["reused", "recalled", "released"])]
         "leases retained by the process after release, by outcome: reused by the next caller, recalled by another process, or released after a timeout";

@@ -1,21 +1,22 @@
 //! The metrics of routers and nodes. Handles are registered once, with the recorder
 //! installed at that time, and kept.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::error::Error;
 use crate::proto::node::message::{Answer, NodeState, NodeStatus, Request, ViewId};
 use crate::proto::time::Instant;
 use crate::runtime::fork::PerProcess;
+use crate::telemetry::class::{Class, MAX_CLASSES};
 use crate::telemetry::handles::{
     CounterHandle, GaugeHandle, HistogramHandle, METRICS_ENABLED, describe,
 };
 use crate::telemetry::metric_names::{self, Metric};
 
-/// For each kind, the [`rank`] of the oldest lease that any router of this process has renewed, or 0.
-static OLDEST: PerProcess<[AtomicU64; 4]> = PerProcess::new();
+/// For each [`Series`], the [`rank`] of the oldest lease that any router of this process has renewed, or 0.
+static OLDEST: PerProcess<[[AtomicU64; MAX_CLASSES]; 4]> = PerProcess::new();
 
 /// Returns a number that is higher for an older lease.
 fn rank(granted_at: Instant) -> u64 {
@@ -31,80 +32,125 @@ pub(crate) enum LockKind {
     Election,
 }
 
-/// Registers one handle for each value of the last label of `metric`. `first` is the label before
-/// it, if the metric has two.
+/// The labels under which a call or a lease is counted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Series {
+    pub(crate) kind: LockKind,
+    pub(crate) class: Class,
+}
+
+/// Registers one handle for each value of the last label of `metric`. `first` are the labels before it.
 fn each<T, const N: usize>(
     metric: &Metric,
-    first: Option<(&'static str, &str)>,
+    first: &[(&'static str, &str)],
     new: impl Fn(&Metric, &[(&'static str, &str)]) -> T,
 ) -> [T; N] {
     let (name, values) = metric.labels.last().copied().unwrap_or_default();
     std::array::from_fn(|at| {
-        let mut labels = Vec::from_iter(first);
+        let mut labels = first.to_vec();
         labels.extend(values.get(at).map(|value| (name, *value)));
         new(metric, &labels)
     })
 }
 
+/// The metrics of one [`Series`].
+#[derive(Debug)]
+pub(crate) struct SeriesMeter {
+    /// One for each [`Outcome`].
+    pub(super) acquires: [CounterHandle; 6],
+    pub(super) wait: HistogramHandle,
+    hold: HistogramHandle,
+    pub(super) held: GaugeHandle,
+    oldest: GaugeHandle,
+}
+
+impl SeriesMeter {
+    #[cold]
+    fn new(Series { kind, class }: Series) -> Self {
+        let (name, kinds) = metric_names::KIND;
+        let mut labels = vec![(name, kinds[kind as usize])];
+        labels.extend(class.name().map(|it| (metric_names::CLASS.0, it)));
+        Self {
+            acquires: each(&metric_names::ACQUIRES, &labels, CounterHandle::new),
+            wait: HistogramHandle::new(&metric_names::ACQUIRE_WAIT, &labels),
+            hold: HistogramHandle::new(&metric_names::HOLD, &labels),
+            held: GaugeHandle::new(&metric_names::HELD, &labels),
+            oldest: GaugeHandle::new(&metric_names::OLDEST, &labels),
+        }
+    }
+}
+
 /// The router metrics that have no counterpart in `Stats`.
 #[derive(Debug)]
 pub(crate) struct RouterMeter {
-    /// One for each [`LockKind`] and [`Outcome`].
-    pub(super) acquires: [[CounterHandle; 6]; 4],
-    pub(super) wait: [HistogramHandle; 4],
-    hold: [HistogramHandle; 4],
-    pub(crate) held: [GaugeHandle; 4],
-    oldest: [GaugeHandle; 4],
-    oldest_ranks: Arc<[AtomicU64; 4]>,
+    /// By kind and class. A class is registered at its first use.
+    series: Box<[[OnceLock<Box<SeriesMeter>>; MAX_CLASSES]; 4]>,
+    oldest_ranks: Arc<[[AtomicU64; MAX_CLASSES]; 4]>,
     epoch: GaugeHandle,
     joint: GaugeHandle,
 }
 
 impl Default for RouterMeter {
     fn default() -> Self {
+        use LockKind::{Election, Lock, Permit, Reader};
         describe();
-        Self {
-            acquires: std::array::from_fn(|kind| {
-                let (name, kinds) = metric_names::ACQUIRES.labels[0];
-                each(
-                    &metric_names::ACQUIRES,
-                    Some((name, kinds[kind])),
-                    CounterHandle::new,
-                )
-            }),
-            wait: each(&metric_names::ACQUIRE_WAIT, None, HistogramHandle::new),
-            hold: each(&metric_names::HOLD, None, HistogramHandle::new),
-            held: each(&metric_names::HELD, None, GaugeHandle::new),
-            oldest: each(&metric_names::OLDEST, None, GaugeHandle::new),
+        let meter = Self {
+            series: Box::default(),
             oldest_ranks: OLDEST.get(),
             epoch: GaugeHandle::new(&metric_names::EPOCH, &[]),
             joint: GaugeHandle::new(&metric_names::VIEW_JOINT, &[]),
+        };
+        for kind in [Lock, Reader, Permit, Election] {
+            let class = Class::NONE;
+            meter.update(Series { kind, class }, |_| {});
         }
+        meter
     }
 }
 
 impl RouterMeter {
+    /// Calls `update` with the metrics of `series`, if metrics are enabled.
+    #[inline]
+    pub(super) fn update(&self, series: Series, update: impl FnOnce(&SeriesMeter)) {
+        if !METRICS_ENABLED {
+            return;
+        }
+        let cell = &self.series[series.kind as usize][series.class.index()];
+        // Not `get_or_init`, in which one of ringlock's threads could wait for a caller's slow recorder.
+        if cell.get().is_none() {
+            let _ = cell.set(Box::new(SeriesMeter::new(series)));
+        }
+        cell.get().map(|meter| &**meter).map(update);
+    }
+
+    fn oldest_rank(&self, series: Series) -> &AtomicU64 {
+        &self.oldest_ranks[series.kind as usize][series.class.index()]
+    }
+
     /// Records that a lease from `granted_at` is being renewed.
     #[inline]
-    pub(crate) fn renewing(&self, kind: LockKind, granted_at: Instant, now: Instant) {
-        let (oldest, own) = (&self.oldest_ranks[kind as usize], rank(granted_at));
-        if METRICS_ENABLED && own >= oldest.load(Relaxed) && own >= oldest.fetch_max(own, Relaxed) {
-            let age = now.saturating_since(granted_at).as_secs();
-            self.oldest[kind as usize].set(u32::try_from(age).unwrap_or(u32::MAX));
-        }
+    pub(crate) fn renewing(&self, series: Series, granted_at: Instant, now: Instant) {
+        self.update(series, |meter| {
+            let (oldest, own) = (self.oldest_rank(series), rank(granted_at));
+            if own >= oldest.load(Relaxed) && own >= oldest.fetch_max(own, Relaxed) {
+                let age = now.saturating_since(granted_at).as_secs();
+                meter.oldest.set(u32::try_from(age).unwrap_or(u32::MAX));
+            }
+        });
     }
 
     /// Records the end of a lease from `granted_at`.
     #[inline]
-    pub(crate) fn ended(&self, kind: LockKind, granted_at: Instant, held: Duration) {
-        self.hold[kind as usize].record_duration(held);
-        let (oldest, own) = (&self.oldest_ranks[kind as usize], rank(granted_at));
-        if METRICS_ENABLED
-            && own == oldest.load(Relaxed)
-            && oldest.compare_exchange(own, 0, Relaxed, Relaxed).is_ok()
-        {
-            self.oldest[kind as usize].set(0);
-        }
+    pub(crate) fn ended(&self, series: Series, granted_at: Instant, held: Duration) {
+        self.update(series, |meter| {
+            meter.hold.record_duration(held);
+            let (oldest, own) = (self.oldest_rank(series), rank(granted_at));
+            if own == oldest.load(Relaxed)
+                && oldest.compare_exchange(own, 0, Relaxed, Relaxed).is_ok()
+            {
+                meter.oldest.set(0);
+            }
+        });
     }
 
     /// Records a switch to `view`.
@@ -128,15 +174,15 @@ pub(crate) enum Outcome {
 impl Outcome {
     /// Returns the outcome's label value.
     pub(crate) fn label(self) -> &'static str {
-        let (_, words) = metric_names::ACQUIRES.labels[1];
+        let (_, words) = metric_names::ACQUIRES.labels[2];
         words[self as usize]
     }
 
     /// Classifies a failed call. An outage never counts as contention, however long the call
-    /// waited.
-    pub(crate) fn from_error(error: &Error) -> Self {
+    /// waited. A call that `skips` a busy key, because it makes only one attempt, has not timed out.
+    pub(crate) fn from_error(error: &Error, skips: bool) -> Self {
         match error {
-            Error::Contended { .. } | Error::Exhausted { .. } => Self::Contended,
+            _ if error.is_contention() && skips => Self::Contended,
             _ if error.is_contention() => Self::TimedOut,
             _ if error.is_transient() => Self::NoQuorum,
             _ => Self::Refused,
@@ -164,14 +210,10 @@ impl NodeMeter {
     pub(crate) fn new(node: &str) -> Self {
         let label = ("node", node);
         let parts = || NodeParts {
-            states: each(&metric_names::NODE_STATE, Some(label), GaugeHandle::new),
+            states: each(&metric_names::NODE_STATE, &[label], GaugeHandle::new),
             failed_over: GaugeHandle::new(&metric_names::NODE_FAILED_OVER, &[label]),
-            requests: each(
-                &metric_names::NODE_REQUESTS,
-                Some(label),
-                CounterHandle::new,
-            ),
-            errors: each(&metric_names::NODE_ERRORS, Some(label), CounterHandle::new),
+            requests: each(&metric_names::NODE_REQUESTS, &[label], CounterHandle::new),
+            errors: each(&metric_names::NODE_ERRORS, &[label], CounterHandle::new),
             round_trip: HistogramHandle::new(&metric_names::ROUND_TRIP, &[label]),
         };
         Self {

@@ -13,7 +13,7 @@ use crate::runtime::stripes::Striped;
 use crate::telemetry::handles::{CounterHandle, GaugeHandle, METRICS_ENABLED};
 use crate::telemetry::hot_keys::HotKeys;
 use crate::telemetry::metric_names::{self, Metric};
-use crate::telemetry::metrics::{LockKind, Outcome, RouterMeter};
+use crate::telemetry::metrics::{Outcome, RouterMeter, Series};
 
 /// A router's statistics since its creation; see [`Router::stats`](crate::Router::stats).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -118,14 +118,14 @@ impl Default for Counters {
 }
 
 impl Counters {
-    pub(crate) fn begin_hold(&self, kind: LockKind) {
+    pub(crate) fn begin_hold(&self, series: Series) {
         self.held.increment();
-        self.meter.held[kind as usize].increment();
+        self.meter.update(series, |it| it.held.increment());
     }
 
-    pub(crate) fn end_hold(&self, kind: LockKind) {
+    pub(crate) fn end_hold(&self, series: Series) {
         self.held.decrement();
-        self.meter.held[kind as usize].decrement();
+        self.meter.update(series, |it| it.held.decrement());
     }
 
     /// Counts a lease that was lost while held.
@@ -162,38 +162,43 @@ impl Counters {
 #[derive(Debug, Default)]
 pub(crate) struct CallMetrics {
     /// `None` if metrics are disabled.
-    call: Option<(Arc<Counters>, LockKind, Outcome)>,
+    call: Option<(Arc<Counters>, Series, Outcome)>,
 }
 
 impl CallMetrics {
-    pub(crate) fn begin(counters: &Arc<Counters>, kind: LockKind) -> Self {
+    pub(crate) fn begin(counters: &Arc<Counters>, series: Series) -> Self {
         Self {
-            call: METRICS_ENABLED.then(|| (Arc::clone(counters), kind, Outcome::Abandoned)),
+            call: METRICS_ENABLED.then(|| (Arc::clone(counters), series, Outcome::Abandoned)),
         }
     }
 
     /// Records that the call succeeded, and how long it waited.
     pub(crate) fn granted(&mut self, waited: impl FnOnce() -> Duration) {
-        if let Some((counters, kind, outcome)) = &mut self.call {
+        if let Some((counters, series, outcome)) = &mut self.call {
             *outcome = Outcome::Granted;
-            counters.meter.wait[*kind as usize].record_duration(waited());
+            (counters.meter).update(*series, |it| it.wait.record_duration(waited()));
         }
     }
 
-    /// Records that the call failed, and returns `error`.
+    /// Records that the call failed, and returns `error`. See [`Outcome::from_error`].
     #[cold]
-    pub(crate) fn failed(&mut self, error: Error) -> Error {
+    pub(crate) fn failed(&mut self, error: Error, skips: bool) -> Error {
         if let Some((.., outcome)) = &mut self.call {
-            *outcome = Outcome::from_error(&error);
+            *outcome = Outcome::from_error(&error, skips);
         }
         error
+    }
+
+    /// Records nothing, because another call continues this one.
+    pub(crate) fn discard(mut self) {
+        self.call = None;
     }
 }
 
 impl Drop for CallMetrics {
     fn drop(&mut self) {
-        if let Some((counters, kind, outcome)) = &self.call {
-            counters.meter.acquires[*kind as usize][*outcome as usize].increment();
+        if let Some((counters, series, outcome)) = &self.call {
+            (counters.meter).update(*series, |it| it.acquires[*outcome as usize].increment());
         }
     }
 }

@@ -1,19 +1,15 @@
 //! Acquires several keys, all or nothing.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::many::call::AcquireAllCall;
-use crate::acquire::many::check_count;
 use crate::acquire::many::guard_set::GuardSet;
+use crate::acquire::many::{MAX_KEYS, check_count, distinct};
 use crate::acquire::settings::settings;
 use crate::acquire::wrapper::{self, Call};
 use crate::acquire::{Acquire, Acquiring};
-use crate::clock;
 use crate::error::Error;
-use crate::lease::cancel::unless_lost;
-use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
 use crate::proto::lease::{IntoKey, Key};
@@ -29,7 +25,7 @@ use crate::telemetry::stats::CallMetrics;
 /// # Errors
 /// [`Error::TimedOut`] when the wait is used up; it contains the key that could not
 /// be locked and the reason. [`Error::NoKeys`], [`Error::TooManyKeys`] (more than
-/// 16,384 different ones), [`Error::Key`], [`Error::Ttl`]: no node was contacted.
+/// 16,384 different ones, or a list of more than 1,048,576), [`Error::Key`], [`Error::Ttl`]: no node was contacted.
 /// On any error, everything that had been locked is released.
 ///
 /// # Cancel safety
@@ -57,6 +53,7 @@ settings! {
         retain(time: Duration) ", for every lease";
         label(label: &str) ", for every lease";
         note(note: &str) ", for every lease";
+        class(class: &str);
         cancel_on_loss() ", if any of the leases is lost";
     }
 }
@@ -152,12 +149,7 @@ impl AcquireAll {
         work: impl AsyncFnOnce(&GuardSet) -> T,
     ) -> Result<T, WithError<T>> {
         self = self.kept_alive();
-        let on_loss = self.each.on_loss;
-        let guards = self.await.map_err(WithError::NotRun)?;
-        let output = unless_lost(guards.as_slice(), on_loss, pin!(work(&guards))).await;
-        // If the nodes do not reply, the local clock decides and the scheduler retries the release.
-        let (_, lost) = guards.give_back().await;
-        WithError::from_work(output, lost)
+        GuardSet::with(self.each.on_loss, self.into_future(), work).await
     }
 
     /// Like [`with`](Self::with), for work that can fail; see
@@ -212,43 +204,21 @@ impl Call for AcquireAll {
     }
 
     async fn take(&self, metrics: &mut CallMetrics) -> Result<GuardSet, Error> {
-        let leases = &self.each.leases;
-        // Count the call twice: waiting for a key suspends one count, but other keys stay locked.
-        let _active = leases.active_calls.enter();
-        leases.lifecycle().check()?;
+        self.each.leases.lifecycle().check()?;
         let keys = self.keys.as_ref().map_err(Error::clone)?;
         match keys.len() {
             0 => return Err(Error::NoKeys),
-            given => check_count(given)?,
+            given => check_count(given, MAX_KEYS)?,
         }
-        let limits = self.each.limits()?;
-        if let Some(key) = self.shared.first() {
-            self.each.check_shared(key, &limits).await?;
+        let (limits, mut guards) = (self.each.limits()?, Vec::new());
+        let call = AcquireAllCall::new(self.each.clone(), &self.shared, limits);
+        let locked = call.lock_all(keys, &mut guards).await;
+        locked.map_err(|failure| failure.error)?;
+        // A key that needed more attempts has recorded them.
+        if guards.iter().all(|guard| guard.attempts() == 1) {
+            events::attempts(1);
         }
-        let call = AcquireAllCall {
-            limits,
-            reader: self.each.clone().shared(),
-            shared: self.shared.clone(),
-            each: self.each.clone(),
-        };
-        // The wait bounds the loop.
-        loop {
-            if let Some(guards) = call.win(keys).await? {
-                guards.iter().for_each(|guard| guard.begin(None));
-                metrics.granted(|| clock::now().saturating_since(limits.started));
-                guards.iter().for_each(Guard::announce);
-                // A key that needed more attempts has recorded them.
-                if guards.iter().all(|guard| guard.attempts() == 1) {
-                    events::attempts(1);
-                }
-                return Ok(GuardSet::new(guards));
-            }
-            // After a shutdown, the next round fails with `Closed`.
-            let is_late = limits.deadline.is_some_and(|end| clock::now() >= end);
-            if (is_late || self.each.retry.is_one_try()) && !leases.lifecycle().is_shut() {
-                return Err(call.too_slow(keys));
-            }
-        }
+        Ok(GuardSet::begin(guards, limits.started, metrics))
     }
 }
 
@@ -257,14 +227,8 @@ impl IntoFuture for AcquireAll {
     type IntoFuture = Acquiring<GuardSet>;
 
     fn into_future(self) -> Acquiring<GuardSet> {
-        let origin = self.each.leases.lifecycle().origin.clone();
-        let keys = self.keys.as_ref().map_or(0, Vec::len);
-        Acquiring::new(
-            &origin,
-            events::acquire(keys, None),
-            wrapper::run(self),
-            |_| None,
-        )
+        let span = events::acquire(self.keys.as_ref().map_or(0, Vec::len), None);
+        wrapper::start(self, span, |_| None)
     }
 }
 
@@ -273,9 +237,7 @@ fn in_order(
     leases: &Leases,
     keys: impl IntoIterator<Item = impl IntoKey>,
 ) -> Result<Vec<Key>, Error> {
-    let checked = keys.into_iter().map(|key| leases.check_key(key));
-    let mut keys = checked.collect::<Result<Vec<Key>, _>>()?;
+    let mut keys = distinct(leases, keys)?;
     keys.sort_unstable();
-    keys.dedup();
     Ok(keys)
 }

@@ -4,18 +4,16 @@
 //! while they hold none after it, so waiting callers cannot deadlock. If no key is
 //! busy, one round takes them all.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-
-use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::acquire::Acquire;
 use crate::acquire::call::{AcquireCall, Turn};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::many::MAX_IN_FLIGHT;
 use crate::acquire::many::guard_set::extend_each;
-use crate::acquire::retry::{Limits, yield_key};
+use crate::acquire::many::round::{Refused, Round, Turns};
+use crate::acquire::retry::Limits;
 use crate::acquire::wait::unprompted_retry_delay;
 use crate::clock;
 use crate::error::Error;
@@ -23,6 +21,7 @@ use crate::lease::guard::Guard;
 use crate::lease::local_queue::Admission;
 use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::wait::QueueWait;
+use crate::lease::set_warning::SetWarning;
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
@@ -48,51 +47,86 @@ enum Missing {
     Refused(Turn, Box<FailedAttempt>),
 }
 
-/// One acquire call for a set of keys.
-pub(crate) struct AcquireAllCall {
-    pub(crate) each: Acquire,
-    /// The settings for keys that are locked in shared mode.
-    pub(crate) reader: Acquire,
-    /// The keys to lock in shared mode, sorted.
-    pub(crate) shared: Vec<Key>,
-    pub(crate) limits: Limits,
+/// Why a call has given up.
+pub(super) struct Failure {
+    /// The index of the key that it could not lock, if one key is the cause.
+    pub(super) at: Option<usize>,
+    pub(super) error: Error,
 }
 
-impl AcquireAllCall {
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self { at: None, error }
+    }
+}
+
+/// One acquire call for a set of keys.
+pub(super) struct AcquireAllCall<'k> {
+    each: Acquire,
+    /// The settings for keys that are locked in shared mode, if there are any.
+    reader: Option<Acquire>,
+    /// Those keys, sorted.
+    shared: &'k [Key],
+    limits: Limits,
+}
+
+impl<'k> AcquireAllCall<'k> {
+    pub(super) fn new(each: Acquire, shared: &'k [Key], limits: Limits) -> Self {
+        Self {
+            reader: (!shared.is_empty()).then(|| each.clone().shared()),
+            each,
+            shared,
+            limits,
+        }
+    }
+
     fn is_shared(&self, key: &Key) -> bool {
         !self.shared.is_empty() && self.shared.binary_search(key).is_ok()
     }
 
     /// Returns the single-key call for `key`.
     fn call_for<'a>(&'a self, key: &'a Key) -> AcquireCall<'a> {
-        let call = if self.is_shared(key) {
-            &self.reader
-        } else {
-            &self.each
-        };
-        let limits = self.limits;
+        let reader = self.reader.as_ref().filter(|_| self.is_shared(key));
+        let (call, limits) = (reader.unwrap_or(&self.each), self.limits);
         AcquireCall { call, key, limits }
     }
 
-    /// Returns the error of a call that has lost a lease, and has no time to start over.
-    pub(crate) fn too_slow(&self, keys: &[Key]) -> Error {
-        let error = Error::TooSlow {
-            key: keys[0].clone(),
-            ttl: self.limits.ttl.get(),
-        };
-        self.limits.give_up(1, error)
+    /// Locks `keys`, which are sorted, and puts their leases into `guards`. After a failure, `guards` has the leases
+    /// of some first keys.
+    pub(super) async fn lock_all(
+        &self,
+        keys: &[Key],
+        guards: &mut Vec<Guard>,
+    ) -> Result<(), Failure> {
+        debug_assert!(keys.is_sorted(), "one lock order prevents deadlocks");
+        // Count the call again: waiting for a key suspends one count, but other keys stay locked.
+        let _active = self.each.leases.active_calls.enter();
+        if let Some(key) = self.shared.first() {
+            self.each.check_shared(key, &self.limits).await?;
+        }
+        guards.reserve(keys.len());
+        // The wait bounds the loop.
+        while !self.win(keys, guards).await? {
+            guards.clear();
+            // After a shutdown, the next round fails with `Closed`.
+            let is_late = self.limits.deadline.is_some_and(|end| clock::now() >= end);
+            if (is_late || self.each.retry.is_one_try()) && !self.each.leases.lifecycle().is_shut()
+            {
+                let (key, ttl) = (keys[0].clone(), self.limits.ttl.get());
+                return Err(self.limits.give_up(1, Error::TooSlow { key, ttl }).into());
+            }
+        }
+        Ok(())
     }
 
-    /// Locks all keys. Returns `None` if everything was released and the call may start over.
-    pub(crate) async fn win(&self, keys: &[Key]) -> Result<Option<Vec<Guard>>, Error> {
-        debug_assert!(keys.is_sorted(), "one lock order prevents deadlocks");
-        let mut guards = Vec::with_capacity(keys.len());
+    /// Returns false if a lease was lost or given up, so that the call must start over.
+    async fn win(&self, keys: &[Key], guards: &mut Vec<Guard>) -> Result<bool, Failure> {
         let mut width = MAX_IN_FLIGHT;
         loop {
             self.each.leases.lifecycle().check()?;
             let round = self.round(&keys[guards.len()..], width);
-            let Some(round) = self.keeping(&guards, round).await else {
-                return Ok(None);
+            let Some(round) = self.keeping(guards, round).await else {
+                return Ok(false);
             };
             let (more, obstacle) = round?;
             width = (2 * more.len()).clamp(MIN_WINDOW, MAX_IN_FLIGHT);
@@ -100,30 +134,31 @@ impl AcquireAllCall {
             let (Some(missing), Some(obstacle)) = (keys.get(guards.len()), obstacle) else {
                 break;
             };
-            let mut locking = pin!(self.lock(missing, obstacle));
+            let at = Some(guards.len());
+            // Boxed, so that waiting does not enlarge the future of a call whose keys are free.
+            let mut locking = Box::pin(self.lock(missing, obstacle));
             let holds_others = !guards.is_empty() && !self.each.retry.is_one_try();
             let locked = tokio::select! {
                 biased;
-                locked = self.keeping(&guards, locking.as_mut()) => locked,
+                locked = self.keeping(guards, locking.as_mut()) => locked,
                 () = self.outage(missing), if holds_others => {
                     // Release the other keys, so that the outage does not block their callers too.
                     guards.clear();
-                    drop(locking.await?);
-                    None
+                    locking.await.err().map(Err)
                 }
             };
             match locked {
-                Some(guard) => guards.push(guard?),
-                None => return Ok(None),
+                Some(guard) => guards.push(guard.map_err(|error| Failure { at, error })?),
+                None => return Ok(false),
             }
         }
-        match self.freshen_all(&guards).await {
+        match self.freshen_all(guards).await {
             Ok(()) => {
-                let are_all_valid = guards.iter().all(|guard| guard.loss().is_none());
-                Ok(are_all_valid.then_some(guards))
+                let now = clock::now();
+                Ok(guards.iter().all(|guard| guard.lease().loss(now).is_none()))
             }
-            Err(Error::Lost { .. }) => Ok(None),
-            Err(error) => Err(error),
+            Err(Error::Lost { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -152,10 +187,7 @@ impl AcquireAllCall {
                 acquire(acquire_call.turn_from_admission(entered)?).await?
             }
         };
-        if let Some(ticket) = turn {
-            guard.hold(ticket);
-        }
-        Ok(guard)
+        Ok(guard.with_turn(turn))
     }
 
     /// Waits to read a key. One such call of the router at a time has their place in the key's queue. The others
@@ -216,15 +248,15 @@ impl AcquireAllCall {
 
     /// Takes the keys' turns in order, up to the first key that has a local caller ahead or may
     /// have a FIFO queue of other processes.
-    fn turns(&self, keys: &[Key]) -> Result<(Vec<Turn>, Option<Missing>), Error> {
+    fn turns<'a>(&'a self, keys: &'a [Key]) -> Result<(Turns<'a>, Option<Missing>), Error> {
         let mut turns = Vec::with_capacity(keys.len());
         for key in keys {
+            let acquire_call = self.call_for(key);
             // Readers of this process need no turn.
             if self.is_shared(key) {
-                turns.push(None);
+                turns.push((acquire_call, None));
                 continue;
             }
-            let acquire_call = self.call_for(key);
             let turn = match acquire_call.join() {
                 Admission::Settled(entered) => acquire_call.turn_from_admission(entered)?,
                 Admission::Wait(wait) => return Ok((turns, Some(Missing::Queue(wait)))),
@@ -232,7 +264,7 @@ impl AcquireAllCall {
             if acquire_call.must_queue(&turn) {
                 return Ok((turns, Some(Missing::Contended(turn))));
             }
-            turns.push(turn);
+            turns.push((acquire_call, turn));
         }
         Ok((turns, None))
     }
@@ -278,75 +310,24 @@ impl AcquireAllCall {
         keys: &[Key],
         width: usize,
     ) -> Result<(Vec<Guard>, Option<Missing>), Error> {
-        // Dropped last: the next caller's requests queue up behind the releases.
-        let (mut turns, mut queue) = self.turns(keys)?;
-        let calls: Vec<_> = keys.iter().map(|key| self.call_for(key)).collect();
-        let mut won: Vec<Option<Guard>> = Vec::with_capacity(keys.len());
-        let mut pause = None;
-        for (acquire_call, turn) in calls.iter().zip(&mut turns) {
-            let kept = acquire_call.take_over(turn);
-            match &kept {
-                Some(guard) => turn
-                    .take()
-                    .into_iter()
-                    .for_each(|ticket| guard.hold(ticket)),
-                None => pause = pause.max(acquire_call.pause(turn)),
-            }
-            won.push(kept);
-        }
-        if let Some(pause) = pause {
-            yield_key(pause, self.limits.deadline).await;
-        }
-        // Keys from this index on need no attempt, and their replies are not awaited.
-        let mut end = turns.len();
-        let mut refused = None;
-        let (mut begun, mut granted) = (0, 0);
-        let mut under_way = FuturesUnordered::new();
-        loop {
-            while granted < end && won[granted].is_some() {
-                granted += 1;
-            }
-            if granted == end {
-                break;
-            }
-            // G12: simultaneous single attempts would each get some keys, and all fail. So the first
-            // key decides which of them goes on.
-            let is_deciding = granted == 0 && self.each.retry.max_attempts() == Some(1);
-            let max = end.min(if is_deciding {
-                1
-            } else {
-                begun + width - under_way.len()
-            });
-            let open = (begun..max).filter(|&index| won[index].is_none());
-            under_way.extend(open.map(|index| {
-                let acquire_call = calls[index];
-                async move {
-                    let attempted = acquire_call.attempt(false).await;
-                    (index, attempted.map(|won| acquire_call.call.guard(won)))
+        let (turns, queue) = self.turns(keys)?;
+        let mut won = Vec::with_capacity(turns.len());
+        let mut round = Round::new(turns).await;
+        // G12: simultaneous single attempts would each get some keys, and all fail. So the first
+        // key decides which of them goes on.
+        let first_width = if self.each.retry.skips() { 1 } else { width };
+        while let Some(result) = round
+            .next(if won.is_empty() { first_width } else { width })
+            .await
+        {
+            match result {
+                Ok(guard) => won.push(guard),
+                Err(Refused { turn, failed, .. }) => {
+                    return Ok((won, Some(Missing::Refused(turn, failed))));
                 }
-            }));
-            begun = begun.max(max);
-            match under_way.next().await {
-                Some((index, Ok(guard))) => {
-                    if let Some(ticket) = turns[index].take() {
-                        guard.hold(ticket);
-                    }
-                    won[index] = Some(guard);
-                }
-                Some((index, Err(failed))) if index < end => {
-                    end = index;
-                    refused = Some(failed);
-                }
-                // The attempt at index `granted` is still in flight, or has not started.
-                Some((_, Err(_))) | None => {}
             }
         }
-        let obstacle = match refused {
-            Some(failed) => Some(Missing::Refused(turns[end].take(), failed)),
-            None => queue.take(),
-        };
-        let won = won.into_iter().map_while(|guard| guard).collect();
-        Ok((won, obstacle))
+        Ok((won, queue))
     }
 
     /// Runs `work` while keeping `guards` alive. Returns `None` if a lease is lost.
@@ -381,12 +362,20 @@ impl AcquireAllCall {
 
     /// Extends those of `guards` that have too little time left.
     async fn extend_expiring(&self, guards: &[Guard]) -> Result<(), Error> {
+        let now = clock::now();
         for guard in guards {
-            guard.lease().check_unused();
+            guard.lease().check_unused(now);
         }
-        let fresh_until = clock::now() + self.min_remaining();
+        let fresh_until = now + self.min_remaining();
         let is_stale = |guard: &&Guard| guard.extended_until() < fresh_until;
         let stale: Vec<&Guard> = guards.iter().filter(is_stale).collect();
+        if stale.is_empty() {
+            return Ok(());
+        }
+        let warning = SetWarning::default();
+        for guard in &stale {
+            guard.lease().share_warning(Some(&warning));
+        }
         extend_each(stale).await
     }
 

@@ -1,19 +1,27 @@
 //! Leases that are held as one.
 
-use std::fmt;
+use std::pin::pin;
 use std::time::Duration;
+use std::{fmt, mem, slice, vec};
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+use crate::acquire::Acquiring;
 use crate::acquire::many::complete;
 use crate::clock;
 use crate::error::{Error, Loss};
+use crate::lease::cancel::{OnLoss, unless_lost};
 use crate::lease::guard::{Guard, Released};
+use crate::lease::scoped::WithError;
+use crate::lease::set_warning::SetWarning;
 use crate::proto::lease::{Fence, IntoKey, Key};
 use crate::proto::time::Instant;
+use crate::runtime::cork::corked;
+use crate::telemetry::handles;
+use crate::telemetry::stats::CallMetrics;
 
-/// Leases on all keys of an [`acquire_all`](crate::Router::acquire_all), held,
-/// extended and released as one.
+/// The leases of an [`acquire_all`](crate::Router::acquire_all) or a
+/// [`try_acquire_some`](crate::Router::try_acquire_some), held, extended and released as one.
 ///
 /// The set is valid while [`remaining`](Self::remaining) is above zero, that is,
 /// while *every* lease in it is valid. If one is lost, the set is lost. The others
@@ -26,16 +34,45 @@ use crate::proto::time::Instant;
 /// keys do not compare.
 ///
 /// Dropping the set releases all leases in the background, like dropping a
-/// [`Guard`].
+/// [`Guard`]. To keep or release them separately, take the set apart with [`into_iter`](Self::into_iter).
 #[must_use = "dropping a guard set releases its leases"]
 pub struct GuardSet {
     /// Never empty, and sorted by key.
     guards: Vec<Guard>,
+    pub(super) skipped: Box<[(Key, Error)]>,
+    /// `None` for a single lease.
+    warning: Option<SetWarning>,
 }
 
 impl GuardSet {
-    pub(crate) fn new(guards: Vec<Guard>) -> Self {
-        Self { guards }
+    /// Hands `guards` to the caller of a call that `started` at this time.
+    pub(crate) fn begin(guards: Vec<Guard>, started: Instant, metrics: &mut CallMetrics) -> Self {
+        let warning = (guards.len() > 1).then(SetWarning::default);
+        for guard in &guards {
+            guard.lease().share_warning(warning.as_ref());
+            guard.begin(None);
+        }
+        metrics.granted(|| clock::now().saturating_since(started));
+        guards.iter().for_each(Guard::announce);
+        let skipped = Box::default();
+        Self {
+            guards,
+            skipped,
+            warning,
+        }
+    }
+
+    /// Runs `work` under the set that `acquiring` yields, and releases the set.
+    pub(super) async fn with<T>(
+        on_loss: OnLoss,
+        acquiring: Acquiring<Self>,
+        work: impl AsyncFnOnce(&Self) -> T,
+    ) -> Result<T, WithError<T>> {
+        let guards = acquiring.await.map_err(WithError::NotRun)?;
+        let output = unless_lost(guards.as_slice(), on_loss, pin!(work(&guards))).await;
+        // If the nodes do not reply, the local clock decides and the scheduler retries the release.
+        let (_, lost) = guards.give_back().await;
+        WithError::from_work(output, lost)
     }
 
     pub(crate) fn as_slice(&self) -> &[Guard] {
@@ -50,6 +87,20 @@ impl GuardSet {
     /// Returns the locked keys in byte order.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &Key> {
         self.guards.iter().map(Guard::key)
+    }
+
+    /// Returns the leases in byte order of their keys.
+    pub fn iter(&self) -> slice::Iter<'_, Guard> {
+        self.guards.iter()
+    }
+
+    /// Returns the keys that [`try_acquire_some`](crate::Router::try_acquire_some) has skipped, in byte order, each
+    /// with the reason. [`Error::is_contention`] tells a busy key from an unavailable one.
+    ///
+    /// A call that has reached its [`limit`](crate::AcquireSome::limit) does not look at every key, and lists only
+    /// those that it has found busy or unavailable.
+    pub fn skipped(&self) -> &[(Key, Error)] {
+        &self.skipped
     }
 
     /// Returns the number of locked keys, which is at least one.
@@ -146,22 +197,51 @@ impl GuardSet {
     }
 
     /// Like `release`, but also returns the key and reason if a lease had already ended.
-    pub(crate) async fn give_back(self) -> (Released, Option<(Key, Loss)>) {
+    pub(crate) async fn give_back(mut self) -> (Released, Option<(Key, Loss)>) {
+        if self.first().is_forked_child() {
+            let key = self.first().key().clone();
+            return (Released::Unknown, Some((key, Loss::Forked)));
+        }
         let (mut released, mut lost) = (Released::InTime, None);
-        let give_back = |guard: Guard| async move {
-            let key = guard.key().clone();
-            (key, guard.release_with_loss().await)
-        };
-        complete(self.guards.into_iter().map(give_back), |(key, one)| {
-            let (one, loss) = one.unwrap_or((Released::Unknown, Some(Loss::Forked)));
-            lost = lost.take().or(loss.map(|reason| (key, reason)));
+        let end = |guard: Guard| (guard.key().clone(), guard.end(self.warning.as_ref()));
+        let releases: Vec<_> = corked(|| self.guards.drain(..).map(end).collect());
+        for (key, release) in releases {
+            let (one, loss) = release.await;
+            lost = lost.or(loss.map(|reason| (key, reason)));
             // `TooLate` is definite, so it takes precedence over `Unknown`.
             if released != Released::TooLate && one != Released::InTime {
                 released = one;
             }
-        })
-        .await;
+        }
+        handles::report_after_call();
         (released, lost)
+    }
+}
+
+/// Takes the set apart. Each guard is then held, lost and released by itself.
+impl IntoIterator for GuardSet {
+    type Item = Guard;
+    type IntoIter = vec::IntoIter<Guard>;
+
+    fn into_iter(mut self) -> vec::IntoIter<Guard> {
+        let own = self.iter().filter(|guard| !guard.is_forked_child());
+        own.for_each(|guard| guard.lease().share_warning(None));
+        mem::take(&mut self.guards).into_iter()
+    }
+}
+
+impl<'a> IntoIterator for &'a GuardSet {
+    type Item = &'a Guard;
+    type IntoIter = slice::Iter<'a, Guard>;
+
+    fn into_iter(self) -> slice::Iter<'a, Guard> {
+        self.iter()
+    }
+}
+
+impl Drop for GuardSet {
+    fn drop(&mut self) {
+        corked(|| self.guards.clear());
     }
 }
 

@@ -327,7 +327,7 @@ fn split_into_leases(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> 
         let one = Lease::new(
             Arc::clone(&lease.context),
             Arc::clone(&lease.view_nodes),
-            (&lease.key.permit(Permit::Number(number)), lease.kind),
+            (&lease.key.permit(Permit::Number(number)), lease.series),
             lease.token.clone(),
             terms.clone(),
             None,

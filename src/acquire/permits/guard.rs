@@ -22,10 +22,10 @@ pub struct PermitGuard {
 }
 
 impl PermitGuard {
-    /// Creates the guard. `guards` must be non-empty and sorted by permit number.
-    pub(super) fn new(guards: Vec<Guard>, timer: HoldTimer) -> Self {
+    /// Creates the guard from the leases of its permits.
+    pub(super) fn new(leases: GuardSet, timer: HoldTimer) -> Self {
         Self {
-            leases: GuardSet::new(guards),
+            leases,
             _timer: timer,
         }
     }
@@ -34,7 +34,7 @@ impl PermitGuard {
     /// holder has the same number, so it can identify a connection, a port or a license. With
     /// several permits, returns the lowest.
     pub fn slot(&self) -> u16 {
-        slot(self.key())
+        slot(self.first().key())
     }
 
     /// Returns the guards of the individual permits.
@@ -42,15 +42,15 @@ impl PermitGuard {
         self.leases.as_slice()
     }
 
-    /// Returns the key of the first permit.
-    pub(crate) fn key(&self) -> &Key {
-        self.leases.first().key()
+    /// Returns the guard of the lowest-numbered permit.
+    pub(crate) fn first(&self) -> &Guard {
+        self.leases.first()
     }
 
     /// Returns the fencing token, which increases with every grant of this [`slot`](Self::slot). A
     /// resource that checks tokens must track the highest one per slot.
     pub fn fence(&self) -> Fence {
-        self.leases.first().fence()
+        self.first().fence()
     }
 
     /// Returns each held slot with its fencing token, in ascending order.

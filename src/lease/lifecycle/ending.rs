@@ -51,10 +51,18 @@ impl Lease {
         self.end(None, now)
     }
 
+    /// Like [`Self::check`], for a caller that may be in a forked child.
+    pub(crate) fn loss(self: &Arc<Self>, now: Instant) -> Option<Loss> {
+        if self.context.lifecycle.origin.is_forked_child() {
+            Some(Loss::Forked)
+        } else {
+            self.check(now)
+        }
+    }
+
     /// Like [`Self::check`], for a grant that its caller has yet to get. No work ran under it, so its
     /// expiry is not reported as a loss.
-    pub(crate) fn check_unused(self: &Arc<Self>) -> Option<Loss> {
-        let now = clock::now();
+    pub(crate) fn check_unused(self: &Arc<Self>, now: Instant) -> Option<Loss> {
         let (ending, loss) =
             self.update(|lease_state| (lease_state.end(None, now), lease_state.ended()));
         if let Some(ending) = ending {
@@ -107,7 +115,7 @@ impl Lease {
             self.context.counters.lost(ending.loss);
             // Unlock the state before emitting the event, because a subscriber may read the lease.
             let fence = self.read(LeaseState::fence);
-            events::lease_lost(&self.key, fence, ending.loss);
+            events::lease_lost(&self.key, fence, ending.loss, self.claim_warning());
         }
         self.clean_up(ending, now);
     }
@@ -128,7 +136,7 @@ impl Lease {
             self.context.scheduler.forget(&**self);
         }
         let held = now.saturating_since(granted_at);
-        counters.meter.ended(self.kind, granted_at, held);
+        counters.meter.ended(self.series, granted_at, held);
         if let Some(turn) = &mut turn {
             turn.record_hold(held);
         }
@@ -139,7 +147,10 @@ impl Lease {
                 // lease without a turn has no queue to be stored in.
                 let stays = loss == Loss::Released && self.may_become_idle(now);
                 match turn.take_if(|_| stays) {
-                    Some(turn) => turn.leave(Arc::clone(self), now),
+                    Some(turn) => {
+                        self.share_warning(None);
+                        turn.leave(Arc::clone(self), now);
+                    }
                     None => self.release(now),
                 }
             }

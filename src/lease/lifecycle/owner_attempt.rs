@@ -182,7 +182,7 @@ fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     verdict.outcome = Some(outcome);
     if let Some(grant) = grant {
         let counters = &lease.context.counters;
-        state.update(counters, lease.kind, |lease_state| {
+        state.update(counters, lease.series, |lease_state| {
             lease_state.granted(&grant, now, rand::random())
         });
     }
@@ -193,7 +193,7 @@ fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
 /// Abandons the attempt, and releases the entry that the owner may have created.
 fn abandon(lease: &Arc<Lease>, now: Instant) {
     let mut state = lease.state.lock();
-    state.update(&lease.context.counters, lease.kind, LeaseState::abandon);
+    state.update(&lease.context.counters, lease.series, LeaseState::abandon);
     let Phase::Asked(verdict) = &state.phase else {
         return;
     };

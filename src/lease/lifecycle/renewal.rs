@@ -112,7 +112,7 @@ fn extend(
     let params = lease_state.extend(newest, (&lease.key, &token), ttl, t0)?;
     // Under the lease's mutex, so that its end comes afterward.
     let meter = &lease.context.counters.meter;
-    meter.renewing(lease.kind, lease_state.granted_at(), t0);
+    meter.renewing(lease.series, lease_state.granted_at(), t0);
     Some((Arc::clone(&lease_state.record().newest().at), params))
 }
 

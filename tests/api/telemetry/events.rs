@@ -427,7 +427,9 @@ fn every_kind_of_lock_records_its_attempts_and_outcome() {
             assert_eq!(last_span(), ["1", "granted"]);
             let _held = kind.block(&other).await;
             assert!(kind.lock(&router, ms(0)).await.is_err());
-            assert_eq!(last_span(), ["1", "timed_out"]);
+            assert_eq!(last_span(), ["1", "contended"]);
+            assert!(kind.lock(&router, ms(20)).await.is_err());
+            assert_eq!(last_span()[1], "timed_out");
         })
         .await;
     });

@@ -22,6 +22,7 @@ use crate::node::RecallSink;
 use crate::proto::lease::{Fence, Key, RecallId, Ttl};
 use crate::proto::lease_record::state::{KeepAlive, LeaseState};
 use crate::proto::time::Instant;
+use crate::telemetry::class::Class;
 
 /// The idle leases of one router, which are in the queues of their keys.
 #[derive(Debug)]
@@ -124,6 +125,7 @@ pub(crate) struct NextHolder {
     pub(crate) ttl: Ttl,
     pub(crate) keep_alive: Option<KeepAlive>,
     pub(crate) is_reader: bool,
+    pub(crate) class: Class,
 }
 
 impl Lease {
@@ -172,7 +174,7 @@ impl Lease {
             let terms = (next.ttl, next.is_reader);
             let (keep_alive, random) = (next.keep_alive, rand::random());
             let fence = lease_state.reuse(lasts_until, terms, keep_alive, now, random)?;
-            own.ttl = next.ttl;
+            (own.ttl, own.series.class) = (next.ttl, next.class);
             own.sharing = Sharing::taken_over(next.is_reader);
             Some(fence)
         };
@@ -180,7 +182,7 @@ impl Lease {
             // The lease has no fencing token left, or too little time (I2).
             return Err(self);
         };
-        self.context.counters.begin_hold(self.kind);
+        self.context.counters.begin_hold(self.series);
         self.context.counters.reused.increment();
         Ok((self, fence))
     }
@@ -190,7 +192,7 @@ impl Lease {
         Self {
             context: Arc::clone(&self.context),
             view_nodes: Arc::clone(&self.view_nodes),
-            kind: self.kind,
+            series: self.series,
             key: self.key.clone(),
             token: self.token.clone(),
             ttl: self.ttl,

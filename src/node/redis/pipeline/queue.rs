@@ -123,6 +123,8 @@ impl Queue {
             }
             Request::Release { .. } => Line::Releases,
             Request::Extend { .. } => Line::Extends,
+            // Callers can send any number of these, which must not delay a renewal.
+            Request::Inspect { .. } => Line::Ordinary,
             _ => Line::Urgent,
         }
     }

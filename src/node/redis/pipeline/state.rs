@@ -29,6 +29,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -56,6 +57,7 @@ use crate::node::redis::pipeline::writer::Writer;
 use crate::proto::membership::member_check::MemberCheck;
 use crate::proto::node::message::{NodeError, Reply, Request};
 use crate::proto::time::Instant;
+use crate::runtime::cork::{self, Corked};
 use crate::runtime::fork::ProcessOrigin;
 use crate::runtime::helper::without_blocking;
 use crate::runtime::wake::Batching;
@@ -173,6 +175,12 @@ impl Batching for Pipeline {
     }
 }
 
+impl Corked for Pipeline {
+    fn uncork(&self) {
+        self.send_queued(self.state.lock());
+    }
+}
+
 impl Pipeline {
     pub(crate) fn new(meter: PipelineMeter, options: &RedisOptions) -> Self {
         let state = State {
@@ -190,7 +198,7 @@ impl Pipeline {
     }
 
     /// Queues a request and sends it if possible, or fails it at once.
-    pub(crate) fn submit(&self, pending: PendingRequest) {
+    pub(crate) fn submit(self: &Arc<Self>, pending: PendingRequest) {
         // A forked child shares the socket with its parent, and may have inherited a locked mutex.
         if self.origin.is_forked_child() {
             return pending.reply.send(Err(forked().unsent()));
@@ -216,7 +224,8 @@ impl Pipeline {
             self.attention.notify_one();
         }
         let waiting = state.queue.len();
-        if waiting < MAX_BATCH && state.writer().is_some_and(|it| it.flush.holds(is_release)) {
+        let mut is_held = || state.writer().is_some_and(|it| it.flush.holds(is_release));
+        if waiting < MAX_BATCH && (is_held() || cork::defers(self)) {
             return;
         }
         match state.writer() {
