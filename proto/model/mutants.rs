@@ -406,6 +406,26 @@ mod shared_probes {
     }
 }
 
+/// Mutants of calls for many keys.
+mod many_keys {
+    use crate::components::many_keys::{Mutant, RACING_SEARCHES, WAITING_SETS, is_caught};
+
+    each_is_caught! { Mutant;
+        with_a_search_that_locks_more_than_it_needs: LocksSurplus in RACING_SEARCHES,
+        with_later_keys_kept_during_a_wait: KeepsLaterKeys in WAITING_SETS,
+    }
+}
+
+/// Mutants of a fenced write whose fence key is gone.
+mod missing_fences {
+    use crate::components::missing_fences::{MISSING_FENCES, Mutant, is_caught};
+
+    each_is_caught! { Mutant;
+        with_a_missing_fence_key_that_accepts_every_write: MissingFenceAccepts in MISSING_FENCES,
+        with_the_loss_read_when_a_write_is_prepared: LossReadEarly in MISSING_FENCES,
+    }
+}
+
 /// Mutants of simultaneous try-locks.
 mod split_votes {
     use crate::components::split_votes::{Mutant, SPLIT_VOTES, is_caught};

@@ -106,7 +106,7 @@ end
 -- `state` is that of a usual resource.
 local function apply(first_key, last_key, fence_at, checks_end, state)
   local fence_key, fence = KEYS[first_key], ARGV[fence_at]
-  local expires, has_longer_ttl, second_key, store_fence = state ~= 'lasting', false, nil, nil
+  local is_stored, expires, has_longer_ttl, second_key, store_fence = true, state ~= 'lasting', false, nil, nil
   if not state then
     local function error_of(reply)
       return type(reply) == 'table' and reply.err
@@ -325,6 +325,7 @@ local function apply(first_key, last_key, fence_at, checks_end, state)
         end
         replies[answered + number], will_run = rejected or nil, will_run or not rejected
       end
+      is_stored = will_run or not out_of_memory
       if out_of_memory and will_run then
         -- After a write that needs no memory, the server accepts the fence too.
         call('PERSIST', fence_key)
@@ -335,7 +336,7 @@ local function apply(first_key, last_key, fence_at, checks_end, state)
   end
 
   local data_left, had_lasting_data
-  if seconds > 0 and (expires or outlook == 'ends') then
+  if is_stored and seconds > 0 and (expires or outlook == 'ends') then
     -- Returns "lasting" if a key of the resource has no expiry, and "none" if it has no key and one of the call's
     -- keys is missing. A key is the resource's if it has its name, or is the call's and contains that name.
     function data_left()

@@ -167,6 +167,8 @@ pub(crate) struct CallMetrics {
 
 impl CallMetrics {
     pub(crate) fn begin(counters: &Arc<Counters>, series: Series) -> Self {
+        // Registers a new class on the caller's thread, whose recorder may be a local one.
+        counters.meter.update(series, |_| {});
         Self {
             call: METRICS_ENABLED.then(|| (Arc::clone(counters), series, Outcome::Abandoned)),
         }

@@ -22,7 +22,11 @@ fn statements(section: &str) -> Vec<String> {
 
 /// The code in `language` of a section of the chapter, in order.
 fn blocks(section: &str, language: &str) -> Vec<String> {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guide/fencing.md");
+    blocks_of_page("fencing", section, language)
+}
+
+fn blocks_of_page(page: &str, section: &str, language: &str) -> Vec<String> {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/guide/{page}.md"));
     let text = fs::read_to_string(file).unwrap();
     let (_, section) = text.split_once(&format!("\n## {section}\n")).unwrap();
     let section = section.split("\n## ").next().unwrap();
@@ -253,6 +257,52 @@ async fn the_next_holder_waits_for_the_transaction_before_it() {
     assert!(earlier.wait().unwrap().success());
     let changed = output(server.client().args(["--command", &next]));
     assert!(changed.ends_with("INSERT 0 1\n"), "{changed}");
+}
+
+#[tokio::test]
+#[cfg_attr(
+    not(feature = "cli"),
+    ignore = "needs programs that scripts/check.sh installs"
+)]
+async fn a_statement_for_many_rows_skips_the_late_ones_and_locks_in_order() {
+    let [early, late] = fences().await;
+    let server = Postgres::start();
+    let [read, write] = blocks_of_page("many_keys", "Writing a batch", "sql")
+        .try_into()
+        .unwrap();
+    let rows = |script: &str| {
+        let printed = output(
+            server
+                .client()
+                .args(["--quiet", "--no-align", "--command", script]),
+        );
+        Vec::from_iter(printed.lines().map(str::to_owned))
+    };
+    rows("CREATE TABLE account (id bigint PRIMARY KEY, balance numeric)");
+    rows(&statements("PostgreSQL")[0]);
+    let all = |fence: &str| format!("{{{fence},{fence},{fence}}}");
+
+    assert_eq!(
+        rows(&prepared(&read, &["{9,8,7}", &all(&early)])),
+        ["7|0", "8|0", "9|0"]
+    );
+    assert_eq!(
+        rows(&prepared(&read, &["{8}", &format!("{{{late}}}")])),
+        ["8|0"]
+    );
+    // The ids are returned in the order in which their rows were locked.
+    assert_eq!(
+        rows(&prepared(&write, &["{9,8,7}", &all(&early), "{90,80,70}"])),
+        ["7", "9"]
+    );
+    assert_eq!(
+        rows(&prepared(&read, &["{7,8,9}", &all(&early)])),
+        ["7|70", "9|90"]
+    );
+    assert_eq!(
+        rows(&prepared(&read, &["{7,8,9}", &all(&late)])),
+        ["7|70", "8|0", "9|90"]
+    );
 }
 
 /// Neighbors that are equal as floating-point numbers, and a pair of different lengths.

@@ -1,8 +1,10 @@
 //! Fenced writes over connections of the `redis` crate.
 
+mod batch;
 mod contract;
 mod differential;
 mod generator;
+mod guards;
 mod migration;
 
 use std::collections::BTreeSet;

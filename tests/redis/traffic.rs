@@ -259,3 +259,30 @@ async fn the_clock_is_read_for_an_acquire_and_not_for_a_release() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_small_set_is_acquired_in_one_write_and_released_in_another() {
+    let server = RedisServer::start();
+    let router = Router::builder().node("a", server.url()).init(Init::Now);
+    let router = router.connect().await.unwrap();
+    router
+        .acquire("first")
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
+    // Each batch has one increment of the fence counter, or one deletion.
+    let batches = || ["hincrby", "del"].map(|command| server.call_count(command));
+    let before = batches();
+    router
+        .acquire_all(0..10)
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
+    drop(router.try_acquire_some(0..10).await.unwrap());
+    assert!(router.drained().await);
+    assert_eq!(batches(), before.map(|count| count + 2));
+}

@@ -1,7 +1,7 @@
 //! Runs an all-or-nothing acquire of several keys.
 //!
 //! All callers take keys in one order, that of their bytes, and wait for a key only
-//! while they hold none after it, so waiting callers cannot deadlock. If no key is
+//! while they hold none after it, so waiting callers cannot deadlock (G15). If no key is
 //! busy, one round takes them all.
 
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Collects a result for each key of an awaited `acquire_many`.
 //!
 //! The caller gets no lease before the last result, so a call that waited for all keys at once could deadlock with
-//! another one. It therefore takes them in order, as `acquire_all` does. If it gives up on one key, the following
+//! another one. It therefore takes them in order, as `acquire_all` does (G15). If it gives up on one key, the following
 //! keys still need their results, and are acquired independently.
 
 use std::future::poll_fn;
@@ -13,6 +13,7 @@ use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::Guard;
 use crate::proto::lease::Key;
+use crate::proto::time::Instant;
 use crate::telemetry::handles;
 
 /// The wait divided by this is reserved for the keys that follow one that stays busy. With only a single attempt, a
@@ -62,8 +63,8 @@ async fn take_in_order(each: &mut Acquire, mut keys: Vec<(Key, usize)>) -> Vec<A
     let Ok(mut limits) = each.limits() else {
         return Vec::new();
     };
-    let reserve = each.retry.wait.unwrap_or_default() / RESERVE_DIVISOR;
-    limits.deadline = limits.deadline.map(|deadline| deadline - reserve);
+    let reserve = |end: Instant| end.saturating_since(limits.started) / RESERVE_DIVISOR;
+    limits.deadline = limits.deadline.map(|end| end - reserve(end));
     let shared = if each.is_shared() { &keys[..] } else { &[] };
     let mut metrics = Vec::from_iter(keys.iter().map(|_| each.begin_metrics(each.kind())));
 

@@ -15,12 +15,12 @@ use ringlock_test_support::{
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-fn names(count: usize) -> Vec<String> {
+pub(super) fn names(count: usize) -> Vec<String> {
     (0..count).map(|index| format!("key/{index:05}")).collect()
 }
 
 /// All locked keys, once per node that has the entry.
-fn locked(cluster: &Cluster) -> Vec<String> {
+pub(super) fn locked(cluster: &Cluster) -> Vec<String> {
     let mut locked = cluster.locked();
     locked.sort();
     locked
@@ -38,7 +38,7 @@ fn are_locked(cluster: &Cluster, keys: &[impl AsRef<str>], replicas: usize) -> b
 }
 
 /// Asserts that nothing is locked once the pending releases are answered.
-async fn assert_free(cluster: &Cluster, router: &Router) {
+pub(super) async fn assert_free(cluster: &Cluster, router: &Router) {
     assert!(router.drained().await, "releases are still owed");
     assert_eq!(locked(cluster), [""; 0]);
 }
@@ -357,6 +357,34 @@ async fn invalid_sets_are_refused_before_any_request() {
             .all(|(_, r)| r.as_ref().is_err_and(is_refused))
     );
     assert_eq!(router.stats().attempts, 0);
+}
+
+#[tokio::test]
+async fn an_endless_iterator_is_refused() {
+    let router = Router::in_memory(3).await.unwrap();
+    let is_refused = |error: &Error| matches!(error, Error::TooManyKeys { .. });
+    let read = std::cell::Cell::new(0);
+    let endless = || (0_u64..).inspect(|_| read.set(read.get() + 1));
+    for result in [
+        router.acquire_all(endless()).await,
+        router.acquire_all(["a"]).reading(endless()).await,
+        router.try_acquire_some(endless()).limit(1).await,
+    ] {
+        assert!(is_refused(&result.unwrap_err()));
+    }
+    let results = router.acquire_many(endless()).await;
+    assert!(
+        results
+            .iter()
+            .all(|it| it.1.as_ref().is_err_and(is_refused))
+    );
+    assert_eq!(read.get(), 4 * 16_385);
+    let repeated = router.acquire_all(std::iter::repeat("a")).await;
+    assert!(is_refused(&repeated.unwrap_err()));
+    assert_eq!(router.stats().attempts, 0);
+
+    let duplicates = router.acquire_all((0..40_000).map(|key| key % 3)).await;
+    assert_eq!(duplicates.unwrap().len(), 3);
 }
 
 #[tokio::test]

@@ -434,3 +434,39 @@ fn every_kind_of_lock_records_its_attempts_and_outcome() {
         .await;
     });
 }
+
+#[test]
+fn a_lost_set_writes_one_warning_unless_it_was_taken_apart() {
+    let warnings =
+        |scene: fn(Router, MemoryNode) -> futures_util::future::BoxFuture<'static, ()>| {
+            let listener = reported(async |_| {
+                let node = MemoryNode::new("a");
+                let router = in_memory(std::slice::from_ref(&node), 1).connect().await;
+                scene(router.unwrap(), node).await;
+            });
+            ["lost", "released_too_late"].map(|it| listener.matching("ringlock::lease", it).len())
+        };
+    async fn deleted_set(router: &Router, node: &MemoryNode) -> ringlock::GuardSet {
+        let set = router
+            .try_acquire_some(0..20)
+            .ttl(TEST_TIMEOUT)
+            .await
+            .unwrap();
+        set.keys().for_each(|key| node.delete(key));
+        set
+    }
+    let extended = warnings(|router, node| {
+        Box::pin(async move { drop(deleted_set(&router, &node).await.extend().await) })
+    });
+    let released = warnings(|router, node| {
+        Box::pin(async move { drop(deleted_set(&router, &node).await.release().await) })
+    });
+    let apart = warnings(|router, node| {
+        Box::pin(async move {
+            for guard in deleted_set(&router, &node).await {
+                drop(guard.extend().await);
+            }
+        })
+    });
+    assert_eq!([extended, released, apart], [[1, 0], [0, 1], [20, 0]]);
+}

@@ -325,6 +325,65 @@ fn kinds_are_told_apart_and_the_oldest_lease_has_its_age() {
     });
 }
 
+/// The only test that names classes, because their limit is that of the process.
+#[test]
+fn a_class_has_its_own_series_up_to_the_limit() {
+    recorded(async |record| {
+        let builder = in_memory(&nodes(1), 1).permits("api/", 2);
+        let router = builder.connect().await.unwrap();
+        let partitions = router.try_acquire_some(["p/1", "p/2"]).ttl(RENEWED_TTL);
+        let _partitions = partitions.keep_alive().class("partition").await.unwrap();
+        let permit = router.permits("api/x").acquire().class("partition");
+        let _permit = permit.await.unwrap();
+        let value = |name: &str, labels: &str| record.value(&format!("{name}{{{labels}}}"));
+        let own = r#"kind="lock",class="partition""#;
+        assert_eq!(value("ringlock_held", own), 2.0);
+        assert_eq!(
+            value("ringlock_held", r#"kind="permit",class="partition""#),
+            1.0
+        );
+        assert_eq!(value("ringlock_held", r#"kind="lock""#), 0.0);
+        assert_eq!(value("ringlock_acquire_wait_seconds_count", own), 1.0);
+        let has_aged = || value("ringlock_oldest_lease_seconds", own) >= 1.0;
+        eventually(TEST_TIMEOUT, "it has aged", has_aged).await;
+        assert_eq!(
+            value("ringlock_oldest_lease_seconds", r#"kind="lock""#),
+            0.0
+        );
+
+        for class in 0..100 {
+            drop(
+                router
+                    .acquire(KEY)
+                    .class(&format!("c{class}"))
+                    .await
+                    .unwrap(),
+            );
+        }
+        let granted = |class| format!(r#"kind="lock",class="{class}",outcome="granted""#);
+        assert_eq!(value("ringlock_acquires_total", &granted("c28")), 1.0);
+        assert_eq!(value("ringlock_acquires_total", &granted("other")), 71.0);
+    });
+}
+
+#[test]
+fn a_skipped_key_is_no_timeout() {
+    recorded(async |record| {
+        let router = in_memory(&nodes(1), 1).connect().await.unwrap();
+        let _busy = router.acquire("b").ttl(TEST_TIMEOUT).await.unwrap();
+        let counts = || {
+            let series = |it| format!(r#"ringlock_acquires_total{{kind="lock",outcome="{it}"}}"#);
+            ["granted", "contended", "timed_out", "abandoned"].map(|it| record.value(&series(it)))
+        };
+        drop(router.acquire_many(["a", "b", "c"]).attempts(1).await);
+        assert_eq!(counts(), [3.0, 1.0, 0.0, 0.0]);
+        drop(router.try_acquire_some(["a", "b", "c"]).await);
+        assert_eq!(counts(), [4.0, 1.0, 0.0, 0.0]);
+        drop(router.acquire_many(["a", "b", "c"]).wait(ms(100)).await);
+        assert_eq!(counts(), [6.0, 1.0, 1.0, 0.0]);
+    });
+}
+
 #[test]
 fn nodes_and_views_are_detected() {
     recorded(async |record| {

@@ -1,5 +1,8 @@
 //! Random commands, pipelines and transactions leave the same data and give the same replies with
-//! a current fence as without one. With a stale fence they change nothing.
+//! a current fence as without one. With a stale fence they change nothing. A batch of them does what they do
+//! one by one.
+
+mod batches;
 
 use std::collections::BTreeMap;
 
@@ -210,7 +213,17 @@ fn add_user(server: &RedisServer, edition: Edition, situation: Situation) {
     if situation != Situation::Restricted {
         return server.set_user("app", &["~*"]);
     }
-    server.set_user("app", &["-lpush", "-hdel", "-zscore", "-del", "~{r}!f*"]);
+    server.set_user(
+        "app",
+        &[
+            "-lpush",
+            "-hdel",
+            "-zscore",
+            "-del",
+            "~{r}!f*",
+            "~{r}:?:!f*",
+        ],
+    );
     server.set_user("app", &["~{r}:[slhgxmw]"]);
     match edition {
         Edition::Redis62 => server.set_user("app", &["~{r}:[nz]"]),
@@ -322,6 +335,8 @@ async fn compare_in_a_migrating_slot(edition: Edition) {
 async fn compare(edition: Edition) {
     compare_on_one_server(edition).await;
     compare_in_a_migrating_slot(edition).await;
+    batches::compare_on_one_server(edition).await;
+    batches::compare_in_a_migrating_slot(edition).await;
 }
 
 #[tokio::test]
