@@ -90,10 +90,6 @@ impl Call for Acquire {
         self
     }
 
-    fn with_settings(&self, settings: Acquire) -> Self {
-        settings
-    }
-
     fn first_key(&self) -> Option<&Key> {
         self.key.as_ref().ok()
     }

@@ -281,13 +281,6 @@ impl Call for AcquirePermit {
         &mut self.each
     }
 
-    fn with_settings(&self, each: Acquire) -> Self {
-        Self {
-            each,
-            ..self.clone()
-        }
-    }
-
     fn first_key(&self) -> Option<&Key> {
         self.key.as_ref().ok()
     }

@@ -14,7 +14,7 @@ use crate::telemetry::span::CallSpan;
 use crate::telemetry::stats::CallMetrics;
 
 /// The builder of one kind of lock.
-pub(super) trait Call: IntoFuture<IntoFuture = Acquiring<Self::Held>> {
+pub(super) trait Call: Clone + IntoFuture<IntoFuture = Acquiring<Self::Held>> {
     type Held: Send + 'static;
 
     fn settings(&self) -> &Acquire;
@@ -24,8 +24,6 @@ pub(super) trait Call: IntoFuture<IntoFuture = Acquiring<Self::Held>> {
     }
 
     fn settings_mut(&mut self) -> &mut Acquire;
-
-    fn with_settings(&self, settings: Acquire) -> Self;
 
     /// Returns `None` if the call will fail for its keys, and so need not wait for a connection.
     fn first_key(&self) -> Option<&Key>;
@@ -106,12 +104,10 @@ async fn second_try<C: Call>(call: &C, error: Error) -> Result<C::Held, Error> {
     if !C::was_too_slow(&error) || first.renewal().is_none() || first.rare().is_second_try {
         return Err(error);
     }
-    let mut settings = first.clone().wait(Duration::ZERO);
-    settings.rare_mut().is_second_try = true;
-    let (again, (sender, result)) = (
-        call.with_settings(settings).into_future(),
-        oneshot::channel(),
-    );
+    let mut again = call.clone();
+    *again.settings_mut() = first.clone().wait(Duration::ZERO);
+    again.settings_mut().rare_mut().is_second_try = true;
+    let (again, (sender, result)) = (again.into_future(), oneshot::channel());
     (first.leases.executor).spawn(async { drop(sender.send(again.await)) });
     match result.await {
         Ok(Ok(held)) if !C::is_lost(&held) => Ok(held),

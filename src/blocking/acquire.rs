@@ -238,6 +238,10 @@ impl<K: IntoKey + Clone + Send + 'static> AcquireMany<K> {
     ///
     /// # Errors
     /// [`Error::Forked`]. Every other error is the result of a key.
+    #[expect(
+        clippy::type_complexity,
+        reason = "an alias would hide what the caller gets"
+    )]
     pub fn lock(self) -> Result<Vec<(K, Result<Guard, Error>)>, Error> {
         let results = self.home.run(self.call.into_future())?.into_iter();
         let wrap = |guard| Guard::new(&self.home, guard);

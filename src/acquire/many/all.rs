@@ -31,7 +31,7 @@ use crate::telemetry::stats::CallMetrics;
 /// # Cancel safety
 /// Dropping it at any point leaves nothing locked.
 #[must_use = "an acquire does nothing until it is awaited"]
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct AcquireAll {
     each: Acquire,
     keys: Result<Vec<Key>, Error>,
@@ -180,14 +180,6 @@ impl Call for AcquireAll {
         &mut self.each
     }
 
-    fn with_settings(&self, each: Acquire) -> Self {
-        Self {
-            each,
-            keys: self.keys.clone(),
-            shared: self.shared.clone(),
-        }
-    }
-
     fn first_key(&self) -> Option<&Key> {
         self.keys.as_ref().ok()?.first()
     }
@@ -213,7 +205,7 @@ impl Call for AcquireAll {
         let (limits, mut guards) = (self.each.limits()?, Vec::new());
         let call = AcquireAllCall::new(self.each.clone(), &self.shared, limits);
         let locked = call.lock_all(keys, &mut guards).await;
-        locked.map_err(|failure| failure.error)?;
+        locked.map_err(|failure| *failure.error)?;
         // A key that needed more attempts has recorded them.
         if guards.iter().all(|guard| guard.attempts() == 1) {
             events::attempts(1);

@@ -51,11 +51,12 @@ enum Missing {
 pub(super) struct Failure {
     /// The index of the key that it could not lock, if one key is the cause.
     pub(super) at: Option<usize>,
-    pub(super) error: Error,
+    pub(super) error: Box<Error>,
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
+        let error = Box::new(error);
         Self { at: None, error }
     }
 }
@@ -148,7 +149,7 @@ impl<'k> AcquireAllCall<'k> {
                 }
             };
             match locked {
-                Some(guard) => guards.push(guard.map_err(|error| Failure { at, error })?),
+                Some(guard) => guards.push(guard.map_err(|error| Failure { at, ..error.into() })?),
                 None => return Ok(false),
             }
         }

@@ -90,7 +90,7 @@ async fn take_in_order(each: &mut Acquire, mut keys: Vec<(Key, usize)>) -> Vec<A
     }) = locked
         && each.retry.attempts.is_some()
     {
-        let error = metrics.swap_remove(at - taken).failed(error, false);
+        let error = metrics.swap_remove(at - taken).failed(*error, false);
         results.push((indices[at], Err(error)));
     }
     metrics.into_iter().for_each(|it| it.discard());

@@ -36,7 +36,7 @@ use crate::telemetry::stats::CallMetrics;
 /// # Cancel safety
 /// Dropping it at any point leaves nothing locked.
 #[must_use = "an acquire does nothing until it is awaited"]
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct AcquireSome {
     each: Acquire,
     keys: Result<Vec<Key>, Error>,
@@ -134,14 +134,6 @@ impl Call for AcquireSome {
 
     fn settings_mut(&mut self) -> &mut Acquire {
         &mut self.each
-    }
-
-    fn with_settings(&self, each: Acquire) -> Self {
-        Self {
-            each,
-            keys: self.keys.clone(),
-            limit: self.limit,
-        }
     }
 
     fn first_key(&self) -> Option<&Key> {

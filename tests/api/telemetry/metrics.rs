@@ -273,7 +273,7 @@ fn leases_count_by_how_they_end() {
             1.0
         );
 
-        let guard = router.acquire(KEY).ttl(ms(50)).await.unwrap();
+        let guard = router.acquire(KEY).ttl(BRIEF_TTL).await.unwrap();
         assert_eq!(guard.lost().await, Loss::Expired);
         assert_eq!(lost("expired"), 1.0);
         drop(guard);

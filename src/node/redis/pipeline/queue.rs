@@ -4,10 +4,10 @@
 //! leases expire. So there are five FIFO *lines*, served in this order:
 //!
 //! - `again`: requests that must be resent, and cleanups after a reply (B4).
-//! - `urgent`: view probes, inspections and membership requests.
+//! - `urgent`: view probes and membership requests.
 //! - `extends`.
 //! - `releases`.
-//! - `ordinary`: acquires.
+//! - `ordinary`: acquires and inspections.
 //!
 //! # Invariants
 //!
@@ -50,11 +50,11 @@ pub(crate) struct Queue {
     is_literal: bool,
     /// Requests that were sent before and must be sent again in another form.
     again: VecDeque<PendingRequest>,
-    /// Inspections, and all requests about the node rather than a key.
+    /// Requests about the node rather than a key.
     urgent: VecDeque<PendingRequest>,
     extends: VecDeque<PendingRequest>,
     releases: VecDeque<PendingRequest>,
-    /// Acquires, and releases that must stay behind one of them. `None` replaces a request that was
+    /// Acquires, inspections, and releases that must stay behind an acquire. `None` replaces a request that was
     /// withdrawn or has timed out.
     ordinary: VecDeque<Option<PendingRequest>>,
     /// How many elements have been popped from `ordinary`.
