@@ -54,8 +54,7 @@ impl Routed {
         keys: &Arc<KeySpace>,
         change: impl FnOnce(&mut Config),
     ) -> Result<Self, Fault> {
-        let mut config = Self::config(deployment, namespace);
-        change(&mut config);
+        let config = Self::config(deployment, namespace, change);
         Self::start(config, keys, |builder| builder).await
     }
 
@@ -66,10 +65,15 @@ impl Routed {
         keys: &Arc<KeySpace>,
         change: fn(RouterBuilder) -> RouterBuilder,
     ) -> Result<Self, Fault> {
-        Self::start(Self::config(deployment, namespace), keys, change).await
+        Self::start(Self::config(deployment, namespace, |_| {}), keys, change).await
     }
 
-    fn config(deployment: &Deployment, namespace: &str) -> Config {
+    /// Returns the configuration of the cluster `namespace`, with the settings that `change` applies.
+    pub(super) fn config(
+        deployment: &Deployment,
+        namespace: &str,
+        change: impl FnOnce(&mut Config),
+    ) -> Config {
         let mut config = deployment.config.clone();
         config.router.init = Init::Now;
         config.router.replicas = 1;
@@ -77,14 +81,7 @@ impl Routed {
         config.router.key_prefix = format!("{namespace}:");
         // Never join another scene's cluster by accident.
         config.router.on_mismatch = OnMismatch::Refuse;
-        config
-    }
-
-    async fn start(
-        mut config: Config,
-        keys: &Arc<KeySpace>,
-        change: fn(RouterBuilder) -> RouterBuilder,
-    ) -> Result<Self, Fault> {
+        change(&mut config);
         if config.check().is_err() {
             // The user's zones and hosts may allow only the configured number of replicas.
             for node in &mut config.nodes {
@@ -92,6 +89,14 @@ impl Routed {
                 node.host = None;
             }
         }
+        config
+    }
+
+    async fn start(
+        config: Config,
+        keys: &Arc<KeySpace>,
+        change: fn(RouterBuilder) -> RouterBuilder,
+    ) -> Result<Self, Fault> {
         Ok(Self {
             node_names: config.nodes.iter().map(|node| node.name.clone()).collect(),
             router: change(config.into()).connect().await?,
