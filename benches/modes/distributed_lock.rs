@@ -17,6 +17,9 @@ use ringlock_bench::peers::{ConnectFuture, Peer, Site};
 pub(crate) const PEER: Peer = Peer {
     name: "distributed-lock",
     renews: true,
+    has_quorum: true,
+    // Its renewal tasks panic under large batches, which would disturb the other contenders.
+    is_timed: false,
     make,
 };
 

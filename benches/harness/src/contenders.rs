@@ -1,6 +1,7 @@
 //! The lock implementations that are measured.
 
 pub mod bare;
+pub(crate) mod batched;
 pub(crate) mod fleet;
 pub(crate) mod foreign;
 pub(crate) mod in_stream;

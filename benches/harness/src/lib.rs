@@ -13,6 +13,7 @@
 )]
 
 pub mod arguments;
+mod batch;
 pub mod cgroup;
 mod checker;
 mod cleanup;
@@ -123,7 +124,9 @@ fn bench(
     )));
     // Threads that wait for input would delay the shutdown.
     runtime.shutdown_timeout(Duration::from_secs(2));
-    if let Err(fault) = stage.clear() {
+    // A server may still be executing the writes of an aborted turn, which one pass could miss.
+    let passes = if report.is_ok() { 1 } else { 2 };
+    if let Err(fault) = (0..passes).try_for_each(|_| stage.clear()) {
         eprintln!("warning: {fault}");
     }
     let report = report?;

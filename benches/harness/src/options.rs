@@ -174,7 +174,7 @@ impl Options {
         }
         let has_servers = self.config.is_some() || !self.nodes.is_empty();
         let is_chosen = |scene: &&Scene| match scene.name {
-            "overview" => true,
+            "overview" | "batches" => true,
             // These limit or kill servers.
             "scale" | "loss" if self.quick => !has_servers,
             _ => scene.is_default && !self.quick,

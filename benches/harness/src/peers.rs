@@ -4,6 +4,9 @@
 use std::sync::Arc;
 
 use crate::Fault;
+use crate::batch::Workers;
+use crate::batch::job::Job;
+use crate::contenders::batched::PerKey;
 use crate::contenders::fleet::Fleet;
 use crate::deployment::Deployment;
 use crate::keys::KeySpace;
@@ -16,6 +19,10 @@ pub struct Peer {
     pub name: &'static str,
     /// Whether the peer renews held locks in the background by default.
     pub renews: bool,
+    /// Whether the peer can lock a key on a quorum of servers.
+    pub has_quorum: bool,
+    /// Whether the scenes `overview` and `batches` measure the peer's throughput.
+    pub is_timed: bool,
     /// Connects a contender.
     pub make: fn(Site) -> ConnectFuture,
 }
@@ -26,38 +33,32 @@ pub type ConnectFuture = Boxed<'static, Result<Arc<dyn Contender>, Fault>>;
 /// The nodes and keys that a contender uses.
 #[derive(Clone, Debug)]
 pub struct Site {
-    deployment: Deployment,
-    layout: Layout,
+    /// The nodes of each client.
+    clients: Vec<Deployment>,
     keys: Arc<KeySpace>,
-}
-
-#[derive(Clone, Debug)]
-enum Layout {
-    /// One client for all nodes.
-    Together,
-    /// This many clients for all nodes, chosen by task.
-    Fleet(usize),
+    /// `None` if each task locks one key at a time.
+    job: Option<Arc<Job>>,
 }
 
 impl Site {
     /// One node, or a quorum of several.
     pub(crate) fn together(deployment: Deployment, keys: Arc<KeySpace>) -> Self {
-        let layout = Layout::Together;
+        Self::fleet(deployment, 1, keys)
+    }
+
+    /// One node or a quorum, with many independent clients, chosen by task.
+    pub(crate) fn fleet(deployment: Deployment, clients: usize, keys: Arc<KeySpace>) -> Self {
         Self {
-            deployment,
-            layout,
+            clients: vec![deployment; clients],
             keys,
+            job: None,
         }
     }
 
-    /// One node or a quorum, with many independent clients.
-    pub(crate) fn fleet(deployment: Deployment, clients: usize, keys: Arc<KeySpace>) -> Self {
-        let layout = Layout::Fleet(clients);
-        Self {
-            deployment,
-            layout,
-            keys,
-        }
+    /// The workers of `job`, which spread their keys evenly over one client for each of `clients`.
+    pub(crate) fn batches(clients: Vec<Deployment>, job: Arc<Job>, keys: Arc<KeySpace>) -> Self {
+        let job = Some(job);
+        Self { clients, keys, job }
     }
 
     /// Builds a contender, calling `connect` once for each client that this site needs.
@@ -65,19 +66,15 @@ impl Site {
         self,
         connect: impl AsyncFn(Deployment, Arc<KeySpace>) -> Result<L, Fault>,
     ) -> Result<Arc<dyn Contender>, Fault> {
-        let Self {
-            deployment,
-            layout,
-            keys,
-        } = self;
-        let Layout::Fleet(clients) = layout else {
-            let locker = connect(deployment, Arc::clone(&keys)).await?;
-            return Ok(Arc::new(Checked::new(locker, keys)));
-        };
+        let Self { clients, keys, job } = self;
         let mut lockers = Vec::new();
-        for _ in 0..clients {
-            lockers.push(connect(deployment.clone(), Arc::clone(&keys)).await?);
+        for deployment in clients {
+            lockers.push(connect(deployment, Arc::clone(&keys)).await?);
         }
-        Ok(Arc::new(Checked::new(Fleet::new(lockers), keys)))
+        let fleet = Fleet::new(lockers);
+        Ok(match job {
+            Some(job) => Workers::contender(PerKey(fleet), job),
+            None => Arc::new(Checked::new(fleet, keys)),
+        })
     }
 }

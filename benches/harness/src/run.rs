@@ -6,6 +6,7 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 
 use crate::Fault;
+use crate::contenders::rslock::RSLOCK;
 use crate::control::Control;
 use crate::load::{Contender, Load, Pace};
 use crate::peers::Peer;
@@ -67,6 +68,13 @@ impl Run<'_> {
             pace: Pace::Closed,
             limit: None,
         }
+    }
+
+    /// Returns the timed peers besides rslock, which is the baseline.
+    pub(crate) fn other_peers(&self) -> impl Iterator<Item = &'static Peer> + use<> {
+        self.peers
+            .iter()
+            .filter(|peer| peer.is_timed && peer.name != RSLOCK.name)
     }
 
     /// Creates an entry for `contender` on the first `about.nodes` nodes.

@@ -1,5 +1,6 @@
 //! The list of scenes.
 
+mod batches;
 mod exclusion;
 mod fleet;
 mod limits;
@@ -36,7 +37,7 @@ pub(crate) struct Scene {
 pub(crate) type SceneFuture<'r> = Pin<Box<dyn Future<Output = Result<(), Fault>> + 'r>>;
 
 /// All scenes, in execution order.
-const SCENES: [Scene; 14] = [
+const SCENES: [Scene; 15] = [
     Scene {
         name: "overview",
         help: "Your workload in sharded and quorum mode, beside rslock",
@@ -48,6 +49,12 @@ const SCENES: [Scene; 14] = [
         help: "Like overview, but never faster than --rate; runs only when named",
         is_default: false,
         play: |run| Box::pin(overview::rate(run)),
+    },
+    Scene {
+        name: "batches",
+        help: "Workers that lock, write and release batches of keys, beside rslock",
+        is_default: true,
+        play: |run| Box::pin(batches::batches(run)),
     },
     Scene {
         name: "scale",

@@ -148,6 +148,57 @@ fn an_interrupted_run_leaves_no_key() {
     assert_eq!(keys(&server), [""; 0]);
 }
 
+fn first_fence_key(server: &RedisServer) -> String {
+    // The check of the user's rights writes a short-lived fence key too, outside the data.
+    let is_fence_key = |key: &String| key.contains("-data-") && key.ends_with("}!f");
+    let find = || keys(server).into_iter().find(is_fence_key);
+    wait_until(4 * TEST_TIMEOUT, "a write is fenced", || find().is_some());
+    find().unwrap()
+}
+
+#[test]
+fn batches_run_in_both_modes_and_leave_no_key() {
+    let (folder, servers) = (tempdir().unwrap(), [(); 3].map(|()| RedisServer::start()));
+    let nodes = servers.each_ref().map(RedisServer::admin_url).join(",");
+    let arguments = format!("--nodes {nodes} --only batches --rounds 1 --turn 200ms");
+    let (code, shown) = run(bench(folder.path(), &arguments));
+    assert_eq!(code, 0, "{shown}");
+    for mode in ["sharded", "quorum"] {
+        for contender in ["ringlock", "ringlock fenced"] {
+            let ratio = format!("batches of 256, {mode}, 4 tasks: {contender} against rslock");
+            assert!(shown.contains(&ratio), "{shown}");
+        }
+    }
+    for server in &servers {
+        assert_eq!(keys(server), [""; 0]);
+    }
+}
+
+#[test]
+fn interrupted_batches_leave_no_data_or_fence_key() {
+    let (folder, server) = (tempdir().unwrap(), RedisServer::start());
+    let arguments = format!("--nodes {} --only batches --rounds 50", server.admin_url());
+    let mut command = bench(folder.path(), &arguments);
+    let mut child = command.stderr(Stdio::null()).spawn().unwrap();
+    first_fence_key(&server);
+    assert!(signal(&child, "-INT"));
+    assert_eq!(child.wait().unwrap().code(), Some(3));
+    assert_eq!(keys(&server), [""; 0]);
+}
+
+#[test]
+fn a_late_write_of_a_batch_fails_the_run() {
+    let (folder, server) = (tempdir().unwrap(), RedisServer::start());
+    let arguments = format!("--nodes {} --only batches --rounds 50", server.admin_url());
+    let command = bench(folder.path(), &arguments);
+    let running = std::thread::spawn(|| run(command));
+    let later_holder = redis::Cmd::set(first_fence_key(&server), u64::MAX);
+    later_holder.exec(&mut server.client()).unwrap();
+    let (code, shown) = running.join().unwrap();
+    assert!(code == 3 && shown.contains("STALEFENCE"), "{shown}");
+    assert_eq!(keys(&server), [""; 0]);
+}
+
 #[test]
 fn a_restart_of_a_server_fails_the_run() {
     let (folder, mut server) = (tempdir().unwrap(), RedisServer::start());
@@ -229,6 +280,13 @@ fn the_advice_for_a_restricted_user_works() {
     server.set_user("ringlock", &Vec::from_iter(advice.split(' ')));
     let (code, shown) = run(bench(folder.path(), &arguments));
     assert!(code == 0 && shown.contains("against rslock"), "{shown}");
+
+    // The scene `batches` was skipped, and has advice of its own.
+    let (_, advice) = shown.split_once("ACL SETUSER USERNAME ").unwrap();
+    let advice = advice.lines().next().unwrap();
+    server.set_user("ringlock", &Vec::from_iter(advice.split(' ')));
+    let (code, shown) = run(bench(folder.path(), &format!("{arguments} --only batches")));
+    assert!(code == 0 && shown.contains("ringlock fenced"), "{shown}");
 
     server.set_user("ringlock", &["-scan"]);
     let (code, shown) = run(bench(folder.path(), &arguments));

@@ -1,6 +1,7 @@
 //! The redis crate alone: SET NX PX, and a compare-and-delete script, on one
 //! multiplexed connection.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use redis::aio::MultiplexedConnection;
@@ -8,12 +9,20 @@ use redis::aio::MultiplexedConnection;
 use super::retrying::Busy;
 use super::token;
 use crate::Fault;
+use crate::batch::BatchLocker;
 use crate::deployment::Deployment;
 use crate::keys::KeySpace;
 use crate::load::{Locker, ReleaseOutcome};
 
 /// Deletes the key if it holds the token.
 const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) else return 0 end";
+
+/// Deletes those keys that hold the token, and returns their number.
+const RELEASE_ALL: &str = "local own = {}
+for index, token in ipairs(redis.call('MGET', unpack(KEYS))) do
+  if token == ARGV[1] then own[#own + 1] = KEYS[index] end
+end
+return own[1] and redis.call('DEL', unpack(own)) or 0";
 
 #[derive(Clone)]
 pub(crate) struct Bare {
@@ -36,12 +45,20 @@ impl Bare {
         deployment: &Deployment,
         keys: Arc<KeySpace>,
     ) -> Result<Self, Fault> {
+        Self::with_script(deployment, keys, RELEASE).await
+    }
+
+    async fn with_script(
+        deployment: &Deployment,
+        keys: Arc<KeySpace>,
+        script: &str,
+    ) -> Result<Self, Fault> {
         let clients = deployment.clients()?;
         let client = clients.first().ok_or("the deployment has no node")?;
         let mut connection = client.get_multiplexed_async_connection().await?;
         let release: String = redis::cmd("SCRIPT")
             .arg("LOAD")
-            .arg(RELEASE)
+            .arg(script)
             .query_async(&mut connection)
             .await?;
         Ok(Self {
@@ -59,6 +76,12 @@ impl Bare {
             ..self
         }
     }
+
+    fn lock_command(&self, key: usize, token: &str) -> redis::Cmd {
+        let mut command = redis::cmd("SET");
+        command.arg((self.keys.get(key), token, "NX", "PX", self.ttl_ms));
+        command
+    }
 }
 
 impl Locker for Bare {
@@ -66,12 +89,8 @@ impl Locker for Bare {
 
     async fn acquire(&self, _: usize, key: usize) -> Result<Lease, Fault> {
         let token = token();
-        let taken: Option<String> = redis::cmd("SET")
-            .arg(self.keys.get(key))
-            .arg(&token)
-            .arg("NX")
-            .arg("PX")
-            .arg(self.ttl_ms)
+        let taken: Option<String> = self
+            .lock_command(key, &token)
             .query_async(&mut self.connection.clone())
             .await?;
         match taken {
@@ -90,6 +109,54 @@ impl Locker for Bare {
         Ok(match deleted {
             1 => ReleaseOutcome::InTime,
             _ => ReleaseOutcome::Late,
+        })
+    }
+}
+
+/// Locks a batch with one pipeline, and releases it with one script.
+#[derive(Clone)]
+pub(crate) struct BarePipeline(Bare);
+
+impl BarePipeline {
+    /// Like [`Bare::connect`].
+    pub(crate) async fn connect(
+        deployment: &Deployment,
+        keys: Arc<KeySpace>,
+    ) -> Result<Self, Fault> {
+        Bare::with_script(deployment, keys, RELEASE_ALL)
+            .await
+            .map(Self)
+    }
+}
+
+impl BatchLocker for BarePipeline {
+    /// The keys and their token.
+    type Held = (Range<usize>, String);
+
+    async fn acquire(&self, keys: Range<usize>) -> Result<Self::Held, Fault> {
+        let (token, mut pipeline) = (token(), redis::Pipeline::with_capacity(keys.len()));
+        for key in keys.clone() {
+            pipeline.add_command(self.0.lock_command(key, &token));
+        }
+        let taken: Vec<bool> = pipeline.query_async(&mut self.0.connection.clone()).await?;
+        if taken.contains(&false) {
+            return Err(Busy.into());
+        }
+        Ok((keys, token))
+    }
+
+    async fn release(&self, (keys, token): Self::Held) -> Result<ReleaseOutcome, Fault> {
+        let (count, mut command) = (keys.len(), redis::cmd("EVALSHA"));
+        command.arg(self.0.release.as_deref()).arg(count);
+        for key in keys {
+            command.arg(self.0.keys.get(key));
+        }
+        command.arg(token);
+        let deleted: usize = command.query_async(&mut self.0.connection.clone()).await?;
+        Ok(if deleted == count {
+            ReleaseOutcome::InTime
+        } else {
+            ReleaseOutcome::Late
         })
     }
 }

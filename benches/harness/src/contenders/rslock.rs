@@ -17,6 +17,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
 pub const RSLOCK: Peer = Peer {
     name: "rslock",
     renews: false,
+    has_quorum: true,
+    is_timed: true,
     make,
 };
 

@@ -1,8 +1,8 @@
-//! The tables of the scene `overview`, which fit into a narrow terminal.
+//! The tables of the scenes `overview` and `batches`, which fit into a narrow terminal.
 
 use super::table::{Row, Table, maybe};
 use super::{Report, short, span};
-use crate::rounds::Measurement;
+use crate::rounds::{Measurement, tasks_of};
 use crate::run::mode_name;
 
 /// The names under which the scene records its measurements.
@@ -56,7 +56,9 @@ fn verdict(measured: &Measurement) -> Option<String> {
 
 fn table(measurements: &[Measurement]) -> Option<Table> {
     let first = measurements.first()?;
+    let is_batch = first.about.scene.starts_with("batches ");
     let title = match first.about.scene {
+        step if is_batch => format!("In {step}, with {}", tasks_of(first.tasks)),
         FULL_SPEED if first.tasks == 1 => "At full speed, with one task".to_owned(),
         FULL_SPEED => format!("At full speed, with {} tasks", first.tasks),
         STREAM => format!("At full speed, with {} calls in one stream", first.tasks),
@@ -75,9 +77,20 @@ fn table(measurements: &[Measurement]) -> Option<Table> {
         ])
         .failing(measured.failures, measured.first_failure.as_ref())
     };
+    let (unit, header) = if is_batch {
+        (
+            "key",
+            "contender, nodes, keys/s, wait p50, wait p99, server CPU, client CPU",
+        )
+    } else {
+        (
+            "lock",
+            "contender, nodes, locks/s, wait p50, wait p99, server CPU, client CPU",
+        )
+    };
     Some(Table {
-        title: format!("{title} (CPU times are per lock)"),
-        header: "contender, nodes, locks/s, wait p50, wait p99, server CPU, client CPU",
+        title: format!("{title} (CPU times are per {unit})"),
+        header,
         left: 1,
         rows: measurements.iter().map(row).collect(),
     })

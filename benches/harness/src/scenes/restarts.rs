@@ -67,7 +67,7 @@ pub(crate) async fn restarts(run: &mut Run<'_>) -> Result<(), Fault> {
         let contender = Arc::new(Checked::new(fleet.await?.map(Guarded), keys_of_own));
         let trial = Trial::new(LOCK, mode_name(nodes), contender, servers);
         trials.push(trial.own(nodes));
-        for peer in run.peers.iter() {
+        for peer in run.peers.iter().filter(|it| nodes == 1 || it.has_quorum) {
             let (servers, deployment) = start(nodes)?;
             let contender = (peer.make)(Site::together(deployment, keys())).await?;
             trials.push(Trial::new(LOCK, peer.name.into(), contender, servers));
