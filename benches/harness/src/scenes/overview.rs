@@ -11,7 +11,7 @@ use crate::contenders::in_stream::InStream;
 use crate::contenders::rslock::RSLOCK;
 use crate::keys::KeySpace;
 use crate::load::{Checked, Contender, Load, Pace};
-use crate::peers::Site;
+use crate::peers::{Peer, Site};
 use crate::report::comparison::Comparison;
 use crate::report::overview::{FIXED_RATE, FULL_SPEED, STREAM};
 use crate::resources::raise_open_file_limit;
@@ -60,11 +60,13 @@ async fn prepare(run: &mut Run<'_>) -> Result<Vec<Named>, Fault> {
 pub(crate) async fn overview(run: &mut Run<'_>) -> Result<(), Fault> {
     let (nodes, contenders) = (run.stage.nodes.len(), prepare(run).await?);
     let quorum = run.workload.quorum(nodes);
+    // Only in separate tasks: redissun's locks are reentrant, so the calls of one stream could overlap.
+    let with_peers = [contenders.clone(), other_peers(run).await].concat();
     let mut slowest = f64::INFINITY;
     let mut bottleneck = None;
     let tasks = run.workload.tasks.clone();
     for &count in &tasks {
-        let mut entries = entries(run, &contenders, FULL_SPEED, run.load(count))?;
+        let mut entries = entries(run, &with_peers, FULL_SPEED, run.load(count))?;
         // A stream of one call is a plain task.
         if count > 1 && Some(&count) == tasks.last() {
             entries.extend(streams(run, &contenders, count)?);
@@ -197,9 +199,9 @@ async fn contenders(run: &mut Run<'_>, quorum: Option<usize>) -> Result<Vec<Name
         run.note(format!("rslock was not measured: {reason}"));
         return Ok(all);
     }
-    all.insert(0, rslock(run, 1).await?);
+    all.insert(0, peer(run, &RSLOCK, 1).await?);
     if let Some(replicas) = quorum {
-        all.push(rslock(run, replicas).await?);
+        all.push(peer(run, &RSLOCK, replicas).await?);
     }
     Ok(all)
 }
@@ -222,13 +224,25 @@ async fn ringlock(run: &Run<'_>, nodes: usize, replicas: usize) -> Result<Named,
     Ok((about, Arc::new(Checked::new(fleet, keys))))
 }
 
-/// Connects rslock, which locks every key on all of its nodes.
-async fn rslock(run: &Run<'_>, nodes: usize) -> Result<Named, Fault> {
+/// Connects the timed peers besides rslock to one node.
+async fn other_peers(run: &mut Run<'_>) -> Vec<Named> {
+    let mut all = Vec::new();
+    for other in run.other_peers() {
+        match peer(run, other, 1).await {
+            Ok(named) => all.push(named),
+            Err(reason) => run.note(format!("{} was not measured: {reason}", other.name)),
+        }
+    }
+    all
+}
+
+/// Connects another library, which locks every key on all of its nodes.
+async fn peer(run: &Run<'_>, peer: &Peer, nodes: usize) -> Result<Named, Fault> {
     // As long as ringlock's keys with their prefix.
     let keys = keys(run, &format!("{}:lock:", run.stage.own_namespace("modes")));
     let site = Site::fleet(run.stage.deployment(nodes), run.workload.routers, keys);
-    let about = MeasurementId::new(FULL_SPEED, RSLOCK.name, nodes, nodes);
-    Ok((about, (RSLOCK.make)(site).await?))
+    let about = MeasurementId::new(FULL_SPEED, peer.name, nodes, nodes);
+    Ok((about, (peer.make)(site).await?))
 }
 
 /// Fails if rslock cannot run the workload on the first `nodes` nodes.
@@ -290,12 +304,10 @@ fn compare(run: &mut Run<'_>, entries: &[Entry], quorum: Option<usize>, suffix: 
     let find = |name: &str, nodes| find_in(FULL_SPEED, name, nodes);
     let own = |nodes, replicas| find(&mode_name(replicas), nodes);
     let libraries = ["ringlock", RSLOCK.name];
-    let mut pairs = vec![(
-        "one node against rslock".to_owned(),
-        libraries,
-        own(1, 1),
-        find(RSLOCK.name, 1),
-    )];
+    let mut pairs = Vec::from_iter(run.peers.iter().map(|&Peer { name, .. }| {
+        let what = format!("one node against {name}");
+        (what, ["ringlock", name], own(1, 1), find(name, 1))
+    }));
     if let Some(replicas) = quorum {
         let quorum = own(nodes, replicas);
         pairs.push((
