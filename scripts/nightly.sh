@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 stages=(
   minimum-rust oldest-dependencies newest-dependencies features fuzz-targets metrics-version
   coexistence platforms installs
-  repetitions least-privilege documents object-store default-times healthy-pairs rolling-restarts health
+  repetitions least-privilege documents object-store default-times healthy-pairs rolling-restarts health pipeline
   benches data-loss instructions lone simulation recovery torture slewed-clocks deployments tla model
 )
 
@@ -102,6 +102,11 @@ stage_rolling-restarts() {
 }
 
 stage_health() { test_matching --all-features --test cli -- --ignored for_every_pair_of_conditions; }
+
+stage_pipeline() {
+  cargo build --package ringlock-examples --example pipeline
+  test_matching --all-features --test examples -- --ignored --nocapture a_million_events_are_applied_once_through_faults
+}
 
 # In test mode. Each checks its own results.
 stage_benches() { cargo test --workspace --all-features --no-fail-fast --benches; }

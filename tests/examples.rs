@@ -4,8 +4,14 @@
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
+    clippy::print_stdout,
     reason = "a test that cannot go on fails"
 )]
+
+#[path = "examples/gate.rs"]
+mod gate;
+#[path = "examples/pipeline.rs"]
+mod pipeline;
 
 use std::io::{BufRead, BufReader, Lines, Read, Write};
 use std::net::TcpStream;
