@@ -137,12 +137,16 @@ pub(crate) enum Action {
         believed: bool,
     },
 
-    /// A holder wrote to Redis with this fence. `is_taken` means that no later holder had written.
+    /// A holder wrote to Redis with this fence, alone or in a batch; timestamped after the reply.
+    /// `is_taken` means that no later holder had written. `has_ended`: by the time of the reply, the
+    /// guard knew that its lease had ended.
     Wrote {
         call_id: CallId,
         key: String,
         fence: u64,
+        sent_after: Time,
         is_taken: bool,
+        has_ended: bool,
     },
     /// The fences of the writes that Redis has accepted, in their order; read in the end.
     Stored { key: String, fences: Vec<u64> },

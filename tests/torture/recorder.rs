@@ -242,16 +242,29 @@ impl Recorder {
     }
 
     async fn offer(&self, call_id: CallId, guard: &Guard) {
+        self.offer_to_register(call_id, guard).await;
+        let sent_after = now();
+        let is_taken = redis_store::write(self.data.clone(), guard).await;
+        self.wrote(call_id, guard, sent_after, is_taken);
+    }
+
+    async fn offer_to_register(&self, call_id: CallId, guard: &Guard) {
         let (key, fence) = (guard.key().to_string(), guard.fence().get());
         let believed = !guard.remaining().is_zero();
         // If nothing accepts the write, the run is over.
         let _ = fenced_store::offer(&self.register, call_id, &key, fence, believed).await;
-        if let Some(is_taken) = redis_store::write(self.data.clone(), guard).await {
+    }
+
+    /// Records a write to Redis, if it had a reply.
+    fn wrote(&self, call_id: CallId, guard: &Guard, sent_after: Time, is_taken: Option<bool>) {
+        if let Some(is_taken) = is_taken {
             self.log.write(Action::Wrote {
                 call_id,
-                key,
-                fence,
+                key: guard.key().to_string(),
+                fence: guard.fence().get(),
+                sent_after,
                 is_taken,
+                has_ended: guard.loss().is_some(),
             });
         }
     }

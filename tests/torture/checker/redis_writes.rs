@@ -29,16 +29,28 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
         }
     }
     // The writes of a run that was cut short were not read.
-    if read.is_none() {
-        return;
+    if read.is_some() {
+        check_replies(timeline, &stored, verdicts);
     }
+}
+
+/// Compares what the writers were told with the fences that are `stored` in the end.
+fn check_replies(
+    timeline: &Timeline<'_>,
+    stored: &BTreeMap<&str, &[u64]>,
+    verdicts: &mut Verdicts,
+) {
     let mut missing: BTreeMap<(&str, u64), usize> = BTreeMap::new();
+    // When each key had certainly got its fence key, which then never expires.
+    let mut fenced_at: BTreeMap<&str, Time> = BTreeMap::new();
     for record in &timeline.order {
         let Action::Wrote {
             call_id,
             key,
             fence,
+            sent_after,
             is_taken,
+            has_ended,
         } = &record.action
         else {
             continue;
@@ -46,12 +58,15 @@ pub(super) fn check(timeline: &Timeline<'_>, verdicts: &mut Verdicts) {
         verdicts.examined(Claim::FencedRedis, 1);
         let fences = stored.get(&**key).copied().unwrap_or_default();
         let text = if *is_taken {
+            fenced_at.entry(key).or_insert(record.at);
             let taken = missing.entry((key, *fence)).or_default();
             *taken += 1;
             let found = fences.iter().filter(|&other| other == fence).count();
             (found < *taken).then_some("was accepted, and is not there")
         } else {
-            let is_late = fences.iter().any(|other| other > fence);
+            // Without a fence key, a lease that has ended cannot know that it was the last.
+            let was_fenced = fenced_at.get(&**key).is_some_and(|at| at < sent_after);
+            let is_late = fences.iter().any(|other| other > fence) || *has_ended && !was_fenced;
             (!is_late).then_some("was refused, and no later holder has written")
         };
         if let Some(text) = text {

@@ -368,7 +368,9 @@ impl World {
             call_id,
             key,
             fence,
+            sent_after: at,
             is_taken,
+            has_ended: false,
         };
         self.record(at, 9, action);
     }

@@ -68,22 +68,42 @@ fn only_the_control_may_lose_an_update() {
     assert_eq!(broken(&[counted(false, 4)]), [Claim::FencedRedis]);
 }
 
+/// A write to Redis that is sent at `from` and answered at `to`.
+fn redis_write((from, to): (u64, u64), fence: u64, is_taken: bool, has_ended: bool) -> Record {
+    let action = Action::Wrote {
+        call_id: call_id(1, fence),
+        key: "k".to_owned(),
+        fence,
+        sent_after: from * MS,
+        is_taken,
+        has_ended,
+    };
+    by(to, 1, action)
+}
+
+fn stored(fences: &[u64]) -> Record {
+    let (key, fences) = ("k".to_owned(), fences.to_vec());
+    by(9, 0, Action::Stored { key, fences })
+}
+
+#[test]
+fn redis_may_refuse_an_ended_lease_only_while_no_fence_is_stored() {
+    let refused = |from, has_ended| {
+        let first = redis_write((2, 3), 5, true, false);
+        broken(&[
+            first,
+            redis_write((from, 6), 7, false, has_ended),
+            stored(&[5]),
+        ])
+    };
+    assert_eq!(refused(1, true), []);
+    assert_eq!(refused(1, false), [Claim::FencedRedis]);
+    assert_eq!(refused(4, true), [Claim::FencedRedis]);
+}
+
 #[test]
 fn redis_must_refuse_late_writes_and_no_others() {
-    let wrote = |at, fence, is_taken| {
-        let (call_id, key) = (call_id(1, fence), "k".to_owned());
-        let action = Action::Wrote {
-            call_id,
-            key,
-            fence,
-            is_taken,
-        };
-        by(at, 1, action)
-    };
-    let stored = |fences: &[u64]| {
-        let (key, fences) = ("k".to_owned(), fences.to_vec());
-        by(9, 0, Action::Stored { key, fences })
-    };
+    let wrote = |at, fence, is_taken| redis_write((at, at), fence, is_taken, false);
     let written = [wrote(1, 5, true), wrote(2, 5, true), wrote(3, 7, true)];
     let good = with(&written, &[wrote(4, 6, false), stored(&[5, 5, 7, 8])]);
     let report = report(&good, 3);
