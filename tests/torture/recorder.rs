@@ -1,5 +1,7 @@
 //! Records the life of a lease, from the request to the release.
 
+mod batch;
+
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -289,14 +291,21 @@ impl Recorder {
             let (call_id, _) = asks().find(of_key).expect("a key of the set");
             self.lost(call_id, *loss, *pending_at);
         }
-        asks().for_each(|(call_id, _)| self.ended(call_id));
+        let ids = Vec::from_iter(asks().map(|(call_id, _)| call_id));
+        self.give_back_set(&ids, set, usage).await;
+    }
+
+    async fn give_back_set(&self, ids: &[CallId], set: GuardSet, usage: &LeaseUsage) {
+        ids.iter().for_each(|&call_id| self.ended(call_id));
         if usage.is_dropped {
             return drop(set);
         }
         let how = release(set.release().await);
         // A set has one result, which does not say which lease it is about.
-        if keys.len() == 1 || how == Release::InTime {
-            asks().for_each(|(call_id, _)| self.log.write(Action::Released { call_id, how }));
+        if ids.len() == 1 || how == Release::InTime {
+            for &call_id in ids {
+                self.log.write(Action::Released { call_id, how });
+            }
         }
     }
 

@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use redis::aio::MultiplexedConnection;
-use redis::{Client, Cmd, RedisResult, cmd, pipe};
+use redis::{Client, Cmd, Pipeline, RedisResult, cmd, pipe};
 use ringlock::Guard;
-use ringlock::redis::{Fenced, is_late};
+use ringlock::redis::{Fenced, FencedBatch, is_late};
 use ringlock_test_support::RedisServer;
 use ringlock_test_support::server::url_of;
 
@@ -39,6 +39,20 @@ pub(crate) async fn write(mut data: MultiplexedConnection, guard: &Guard) -> Opt
     let mut append = pipe();
     append.rpush(&key, guard.fence());
     is_accepted(&append.fenced(&key, guard).exec_async(&mut data).await)
+}
+
+/// Like [`write`] for each guard, in one fenced call.
+pub(crate) async fn write_batch(
+    mut data: MultiplexedConnection,
+    guards: &[&Guard],
+) -> Vec<Option<bool>> {
+    let mut batch = FencedBatch::new();
+    for &guard in guards {
+        batch.add(Cmd::rpush(guard.key(), guard.fence()).fenced(guard.key(), guard));
+    }
+    let replies = batch.exec_async(&mut data).await;
+    assert_eq!(replies.len(), guards.len(), "one result for each resource");
+    replies.iter().map(is_accepted).collect()
 }
 
 fn is_accepted<T>(reply: &RedisResult<T>) -> Option<bool> {
@@ -78,12 +92,45 @@ impl Increment {
     /// The server counts the writes that it applies, including those whose reply is lost.
     pub(crate) async fn write(self, mut data: MultiplexedConnection, guard: &Guard) {
         for (name, value) in self.0 {
-            let mut update = pipe();
-            update.atomic().hset(&name, "value", value + 1);
-            update.hincr(&name, "updates", 1);
+            let update = increment(&name, value);
             is_accepted(&update.fenced(&name, guard).exec_async(&mut data).await);
         }
     }
+}
+
+/// Like [`Increment`], for the fenced counters of several keys, with one call for each step.
+pub(crate) struct BatchIncrement(FencedBatch);
+
+impl BatchIncrement {
+    pub(crate) async fn read(mut data: MultiplexedConnection, guards: &[&Guard]) -> Self {
+        let name = |guard: &Guard| counter(&guard.key().to_string(), false);
+        let (mut reads, mut writes) = (FencedBatch::new(), FencedBatch::new());
+        for &guard in guards {
+            reads.add(Cmd::hget(name(guard), "value").fenced(name(guard), guard));
+        }
+        let values = reads.query_async::<Option<u64>>(&mut data).await;
+        for (&guard, value) in guards.iter().zip(values) {
+            if let (Some(true), Ok(value)) = (is_accepted(&value), value) {
+                let name = name(guard);
+                writes.add(increment(&name, value.unwrap_or(0)).fenced(&name, guard));
+            }
+        }
+        Self(writes)
+    }
+
+    pub(crate) async fn write(self, mut data: MultiplexedConnection) {
+        for reply in self.0.exec_async(&mut data).await {
+            is_accepted(&reply);
+        }
+    }
+}
+
+/// Returns the write that follows the read of `value` from a counter.
+fn increment(name: &str, value: u64) -> Pipeline {
+    let mut update = pipe();
+    update.atomic().hset(name, "value", value + 1);
+    update.hincr(name, "updates", 1);
+    update
 }
 
 /// Records the accepted writes of every key, in the order in which the server has them, and its

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::seq::index;
-use ringlock::{Acquire, PermitGuard};
+use rand::seq::{SliceRandom, index};
+use ringlock::{Acquire, Error, Guard, PermitGuard};
 use tokio::task::JoinSet;
 
 use crate::documents;
@@ -58,8 +58,10 @@ impl LeaseHandle {
                 let recorder = Arc::clone(&self.recorder);
                 documents::visit(&recorder, &mut self.random, ttl, wait, usage.hold).await;
             }
-            16..36 => self.take(&key, ttl, wait, acquire, usage).await,
-            36..52 => {
+            16..33 => self.take(&key, ttl, wait, acquire, usage).await,
+            33..36 => self.many_awaited(ttl, wait, usage).await,
+            36..42 => self.some(ttl, usage).await,
+            42..52 => {
                 let acquire = self.recorder.router.try_acquire(&key).ttl(ttl);
                 self.take(&key, ttl, Duration::ZERO, acquire, usage).await;
             }
@@ -237,6 +239,80 @@ impl LeaseHandle {
         lease_tasks.join_all().await;
     }
 
+    /// Locks several keys independently, and gets all results at once.
+    async fn many_awaited(&mut self, ttl: Duration, wait: Duration, usage: LeaseUsage) {
+        let mut keys = self.keys();
+        keys.shuffle(&mut self.random);
+        let recorder = &self.recorder;
+        let first = recorder.asked(&keys, ttl, wait);
+        recorder.mark_many(first, keys.len());
+        // Without renewals, the first leases could end while the call waits for the last key.
+        let acquire = recorder.router.acquire_many(keys.clone()).keep_alive();
+        let acquire = acquire.ttl(ttl).wait(wait);
+        let results = acquire.label(&recorder.label(first, &keys)).await;
+        assert!(results.iter().map(|(key, _)| key).eq(&keys), "{results:?}");
+        let (mut grants, mut guards) = (Vec::new(), Vec::new());
+        for (call_id, (key, result)) in (first..).zip(results) {
+            match result {
+                Ok(guard) => {
+                    grants.push((call_id, recorder.granted(call_id, &guard)));
+                    guards.push(guard);
+                }
+                Err(error) => recorder.refused(call_id, &key, &error),
+            }
+        }
+        recorder.use_apart(grants, guards, usage).await;
+    }
+
+    /// Locks the free keys of a list, with or without a limit.
+    async fn some(&mut self, mut ttl: Duration, mut usage: LeaseUsage) {
+        // The holder sleeps past its leases, so that its batch is late for some keys and not for others.
+        if self.random.random_bool(0.15) {
+            ttl = self.millis(MIN_TTL..500);
+            usage.hold = ttl.mul_f64(self.random.random_range(1.0..2.0));
+            usage.writes_late = true;
+        }
+        let mut keys = self.keys();
+        keys.shuffle(&mut self.random);
+        let (recorder, mut limit) = (&self.recorder, keys.len());
+        let mut acquire = recorder.router.try_acquire_some(&keys).ttl(ttl);
+        if self.random.random_bool(0.5) {
+            limit = self.random.random_range(1..=keys.len());
+            acquire = acquire.limit(limit);
+        }
+        let first = recorder.asked(&keys, ttl, Duration::ZERO);
+        let set = match acquire.label(&recorder.label(first, &keys)).await {
+            Ok(set) => set,
+            // Contention means that every key was busy.
+            Err(error) if error.is_contention() => {
+                let asks = (first..).zip(&keys);
+                return asks.for_each(|(call_id, key)| recorder.refused(call_id, key, &error));
+            }
+            Err(error) => return self.refuse_culprit(first, &keys, &error),
+        };
+        let grant = |guard: &Guard| {
+            let call_id = call_id_of(first, &keys, &guard.key().to_string());
+            (call_id, recorder.granted(call_id, guard))
+        };
+        let grants = set.iter().map(grant).collect();
+        assert!(set.len() <= limit, "{set:?} exceeds the limit {limit}");
+        for (call_id, key) in (first..).zip(&keys) {
+            let skipped = set.skipped().iter().find(|it| it.0.to_string() == *key);
+            match (set.get(key), skipped) {
+                (Some(_), None) => {}
+                (None, Some((_, error))) => recorder.refused(call_id, key, error),
+                // Only a call that has reached its limit may leave a key out.
+                (None, None) if set.len() == limit => recorder.abandoned(call_id),
+                both => panic!("{key} must be either locked or skipped: {both:?}"),
+            }
+        }
+        if self.random.random_bool(0.3) {
+            recorder.use_apart(grants, set, usage).await;
+        } else {
+            recorder.use_together(&grants, set, &usage).await;
+        }
+    }
+
     /// Acquires a permit of the semaphore. Records one request per permit, of which one is granted.
     async fn permit(&self, ttl: Duration, wait: Duration, usage: LeaseUsage) {
         let recorder = &self.recorder;
@@ -264,16 +340,18 @@ impl LeaseHandle {
         let acquire = recorder.router.acquire_all(&keys).ttl(ttl).wait(wait);
         match acquire.label(&recorder.label(first, &keys)).await {
             Ok(set) => recorder.use_leases(first, &keys, set, &usage).await,
-            Err(error) => {
-                // The error concerns one key; the other requests are abandoned.
-                let culprit = culprit(&error);
-                for (call_id, key) in (first..).zip(&keys) {
-                    if culprit.as_ref() == Some(key) {
-                        recorder.refused(call_id, key, &error);
-                    } else {
-                        recorder.abandoned(call_id);
-                    }
-                }
+            Err(error) => self.refuse_culprit(first, &keys, &error),
+        }
+    }
+
+    /// Records the failure of a call for `keys`. The error concerns one key; the other requests are abandoned.
+    fn refuse_culprit(&self, first: CallId, keys: &[String], error: &Error) {
+        let culprit = culprit(error);
+        for (call_id, key) in (first..).zip(keys) {
+            if culprit.as_ref() == Some(key) {
+                self.recorder.refused(call_id, key, error);
+            } else {
+                self.recorder.abandoned(call_id);
             }
         }
     }
