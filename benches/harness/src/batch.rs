@@ -25,6 +25,14 @@ use crate::checker::Faults;
 use crate::load::{Boxed, Contender, Load, ReleaseOutcome, Sample, Turn};
 use crate::resources::cpu_time;
 
+/// Keys that are locked together.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Batch {
+    keys: Range<usize>,
+    /// How often these keys have been taken, including this time. Their data must have this value afterwards.
+    pass: usize,
+}
+
 /// A way to lock many keys.
 pub(crate) trait BatchLocker: Clone + Send + Sync + 'static {
     /// The locks of one batch.

@@ -8,7 +8,7 @@ use redis::{AsyncConnectionConfig, Client, Cmd, Connection, RedisResult, cmd};
 use ringlock::GuardSet;
 use ringlock::redis::{Fenced as _, FencedBatch};
 
-use super::job::Batch;
+use super::Batch;
 use crate::Fault;
 use crate::deployment::Deployment;
 use crate::keys::KeySpace;

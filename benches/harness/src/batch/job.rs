@@ -1,22 +1,14 @@
 //! Divides a contender's keys into batches, and records which of them its workers have taken.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use super::Batch;
 use super::data::{Data, Writer};
 use crate::Fault;
 
 /// The most keys that one worker cycles through. This bounds the memory used on a user's server.
 const MAX_WORKER_KEYS: usize = 10_000;
-
-/// Keys that are locked together.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Batch {
-    pub(super) keys: Range<usize>,
-    /// How often these keys have been taken, including this time. Their data must have this value afterwards.
-    pub(super) pass: usize,
-}
 
 /// The work of one contender, over all of its turns.
 #[derive(Debug)]
