@@ -16,6 +16,7 @@ pub(crate) mod proofs;
 pub(crate) mod sealers;
 pub(crate) mod shared_checks;
 pub(crate) mod shared_probes;
+pub(crate) mod slow_replies;
 pub(crate) mod split_votes;
 pub(crate) mod stopping_work;
 pub(crate) mod wait_queue;

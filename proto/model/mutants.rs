@@ -406,6 +406,17 @@ mod shared_probes {
     }
 }
 
+/// Mutants of renewals on a slow server.
+mod slow_replies {
+    use crate::components::slow_replies::{Mutant, SLOW_SERVER, STALLED_SERVER, is_caught};
+
+    each_is_caught! { Mutant;
+        with_a_slow_reply_discarded: DiscardsSlowReply in SLOW_SERVER,
+        with_a_renewal_timed_from_the_reply: RenewsFromReply in SLOW_SERVER,
+        with_validity_counted_from_the_reply: ValidFromReply in STALLED_SERVER,
+    }
+}
+
 /// Mutants of calls for many keys.
 mod many_keys {
     use crate::components::many_keys::{Mutant, RACING_SEARCHES, WAITING_SETS, is_caught};
