@@ -327,10 +327,8 @@ pub enum Error {
         "the router belongs to the process that this one was forked from: create one after the fork"
     )]
     Forked,
-    /// A [lazy](crate::Router::connect_lazy) router was created outside a tokio runtime.
-    #[error(
-        "connect_lazy needs a tokio runtime: call it inside one, or use ringlock::blocking::Router"
-    )]
+    /// A router with [`on_current_runtime`](crate::RouterBuilder::on_current_runtime) was created outside a tokio runtime.
+    #[error("on_current_runtime needs a tokio runtime: create the router inside one")]
     NoRuntime,
 }
 

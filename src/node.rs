@@ -254,6 +254,12 @@ pub trait RecallSink: fmt::Debug + Send + Sync {
 pub trait Sink: Send + Sync {
     /// Receives the answer to the request that was submitted with `ticket`.
     fn accept(self: Arc<Self>, ticket: u32, answer: Answer);
+
+    /// Called after each node timeout of a patient request, while its connection is open. Returns false to let
+    /// the request time out. It may run under the node's mutex, so it must take no lock and submit nothing.
+    fn keeps_waiting(&self, _ticket: u32) -> bool {
+        true
+    }
 }
 
 /// The destination of one answer. If dropped unanswered, it delivers an error, so that no caller
@@ -279,6 +285,8 @@ pub(crate) struct ReplyTimeout {
     pub(crate) latest: Instant,
     /// Whether the caller has set a time limit, which is no earlier than `latest`.
     is_limited: bool,
+    /// Whether the request may wait for a silent node too, until `latest` (X14).
+    pub(crate) is_patient: bool,
 }
 
 impl ReplyTimeout {
@@ -287,11 +295,15 @@ impl ReplyTimeout {
             silence: u32::try_from(silence.as_millis()).unwrap_or(u32::MAX),
             latest,
             is_limited,
+            is_patient: false,
         }
     }
 
+    pub(crate) fn patient(self, is_patient: bool) -> Self {
+        Self { is_patient, ..self }
+    }
+
     /// Returns when to stop waiting for a node whose last reply arrived at `heard_at`.
-    #[cfg(feature = "redis")]
     fn end(self, heard_at: Instant) -> Instant {
         let silence = Duration::from_millis(self.silence.into());
         (heard_at + silence).min(self.latest)
@@ -326,6 +338,13 @@ impl ReplyTo {
     #[cfg(feature = "redis")]
     pub(crate) fn waits_until(&self, heard_at: Instant) -> Instant {
         self.reply_timeout.end(heard_at)
+    }
+
+    /// Returns until when a request that is overdue at `now` goes on waiting, if it does.
+    pub(crate) fn postponed(&self, now: Instant) -> Option<Instant> {
+        let (timeout, SinkRef(sink)) = (self.reply_timeout, self.sink.as_ref()?);
+        let waits = timeout.is_patient && now < timeout.latest && sink.keeps_waiting(self.ticket);
+        waits.then(|| timeout.end(now))
     }
 
     /// Returns the time after which the answer is useless.

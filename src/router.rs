@@ -110,7 +110,7 @@ impl Router {
     /// [`RouterBuilder::on_progress`] reports the reason for a wait. With neither that callback nor
     /// a `tracing` subscriber, the router prints the reason to standard error.
     ///
-    /// Must be called within a tokio runtime with timers and I/O enabled.
+    /// If the caller is in a tokio runtime, that runtime must have timers enabled.
     ///
     /// # Errors
     /// [`Error::Config`], [`Error::Node`] (a server that must not be used),
@@ -141,7 +141,7 @@ impl Router {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Config`], [`Error::Thread`], and [`Error::NoRuntime`] outside a tokio runtime.
+    /// [`Error::Config`], [`Error::Thread`].
     pub fn connect_lazy(config: impl IntoConfig) -> Result<Self, Error> {
         RouterBuilder::from(config.into_config()?).connect_lazy()
     }

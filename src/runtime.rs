@@ -3,6 +3,7 @@
 
 pub(crate) mod application;
 pub(crate) mod cork;
+pub(crate) mod ending;
 pub(crate) mod executor;
 pub(crate) mod exit;
 pub(crate) mod fork;

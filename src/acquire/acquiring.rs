@@ -24,7 +24,7 @@ impl<T> Acquiring<T> {
     }
 }
 
-impl<T> Future for Acquiring<T> {
+impl<T: Send> Future for Acquiring<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {

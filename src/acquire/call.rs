@@ -38,6 +38,7 @@ use crate::acquire::wrapper::Call;
 use crate::clock;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
+use crate::lease::lifecycle::operation::TimeLimit;
 use crate::lease::lifecycle::owner_attempt::PendingAttempt;
 use crate::lease::local_queue::QueueHistory;
 use crate::lease::local_queue::queue::Blocker;
@@ -336,14 +337,18 @@ impl AcquireCall<'_> {
     /// Returns until when an attempt that starts at `now` waits for busy nodes. A caller on another
     /// runtime than the router's cannot tell a busy node from a router whose tasks have stopped, so
     /// its limit is cut to one node timeout.
-    pub(super) fn answer_by(&self, is_on_other_runtime: bool, now: Instant) -> Option<Instant> {
-        let limit = self.with_full_attempt(self.limits.answer_by()?, now);
-        let soon = || now + self.node_timeout();
-        Some(if is_on_other_runtime {
-            limit.min(soon())
-        } else {
-            limit
-        })
+    pub(super) fn answer_by(&self, is_on_other_runtime: bool, now: Instant) -> TimeLimit {
+        let Some(limit) = self.limits.answer_by() else {
+            return TimeLimit::default();
+        };
+        let mut limit = self.with_full_attempt(limit, now);
+        if is_on_other_runtime {
+            limit = limit.min(now + self.node_timeout());
+        }
+        TimeLimit {
+            until: Some(limit),
+            is_patient: self.call.retry.wait.is_some_and(|wait| !wait.is_zero()),
+        }
     }
 
     /// Retries after a failed first attempt, until the lease is granted or a limit is reached.

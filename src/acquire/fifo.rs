@@ -278,7 +278,7 @@ impl<'a> Waiter<'a> {
         // A newer view may move the key, and a shutdown ends the call.
         let mut interrupted = pin!(view_nodes.view_changed.notified());
         interrupted.as_mut().enable();
-        if view_nodes.newest().is_some() || self.life.check().is_err() {
+        if view_nodes.is_superseded() || self.life.check().is_err() {
             return;
         }
         self.policy

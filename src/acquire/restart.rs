@@ -104,7 +104,7 @@ impl Restarts {
         });
         match self
             .splits
-            .record(&denied, times, latest, node_timeout, rand::random())
+            .record(&denied, times, latest, node_timeout, fastrand::u32(..))
         {
             SplitStep::RetryAt(time) => {
                 let is_in_time = time < latest;

@@ -84,7 +84,7 @@ pub(super) fn unprompted_retry_delay() -> Duration {
 }
 
 fn with_jitter(longest: Duration) -> Duration {
-    longest.mul_f64(1.0 - rand::random::<f64>() / 4.0)
+    longest.mul_f64(1.0 - fastrand::f64() / 4.0)
 }
 
 fn is_overload(refusal: &Refusal) -> bool {
@@ -400,7 +400,7 @@ impl RetryPacer {
         // or shutdown between the two steps would be missed.
         let mut left = pin!(view_nodes.view_changed.notified());
         left.as_mut().enable();
-        if view_nodes.newest().is_some() || life.check().is_err() {
+        if view_nodes.is_superseded() || life.check().is_err() {
             return true;
         }
         let free_at = conflict
@@ -446,7 +446,7 @@ impl RetryPacer {
             None => Backoff::CONTENTION,
         };
         let pause = bounds
-            .wait(self.polled_attempts, rand::random())
+            .wait(self.polled_attempts, fastrand::u32(..))
             .max(MIN_POLL_DELAY);
         let resume = clock::now() + pause;
         let resume = free_at.map_or(resume, |free_at| resume.min(free_at));
@@ -473,7 +473,7 @@ impl RetryPacer {
     fn required_free_reads(&mut self) -> u32 {
         self.reads_first |= self.last_event == Some(WatchEvent::Changed);
         if self.reads_first {
-            rand::random_range(1..=MAX_FREE_READS)
+            fastrand::u32(1..=MAX_FREE_READS)
         } else {
             0
         }
@@ -510,7 +510,7 @@ impl RetryPacer {
         };
         let not_before = match self.futile_attempts {
             0 => began,
-            futile_wakeups => began + Backoff::SPLIT.wait(futile_wakeups, rand::random()),
+            futile_wakeups => began + Backoff::SPLIT.wait(futile_wakeups, fastrand::u32(..)),
         };
         self.last_event = clock::within(Some(until), freed).await;
         if self.last_event != Some(WatchEvent::Lost) {

@@ -2,7 +2,7 @@
 //!
 //! The timers of a call use the router's thread, so the caller may belong to any runtime, or to none.
 
-use std::{fmt, thread};
+use std::fmt;
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -11,6 +11,7 @@ use tokio::task::coop;
 use crate::error::Error;
 use crate::router::connector::Connector;
 use crate::router::{Router, RouterBuilder};
+use crate::runtime::ending::on_new_thread;
 use crate::runtime::executor::Executor;
 use crate::runtime::helper;
 use crate::telemetry::handles;
@@ -85,15 +86,6 @@ fn block_on<T: Send>(
     };
     handles::report_after_call();
     Ok(output)
-}
-
-#[cold]
-fn on_new_thread<T: Send>(run: impl FnOnce() -> T + Send) -> Result<T, Error> {
-    thread::scope(|scope| {
-        let thread = thread::Builder::new().spawn_scoped(scope, run);
-        let thread = thread.map_err(|error| Error::Thread(error.into()))?;
-        thread.join().map_err(|_| Error::Closed)
-    })
 }
 
 impl Drop for BackgroundRuntime {

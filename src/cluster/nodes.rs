@@ -1,6 +1,7 @@
 //! The nodes of one view, and the router's knowledge of their state.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -64,8 +65,8 @@ pub(crate) struct ViewNodes {
     pub(crate) created_at: Instant,
     pub(crate) confirmations: Confirmations,
     /// Concurrent operations share one STATUS probe per node (G3). Otherwise a backlog would
-    /// multiply its own load.
-    probes: Vec<LatestProbe>,
+    /// multiply its own load. Patient operations have their own.
+    probes: Vec<[LatestProbe; 2]>,
     pub(crate) returning: Mutex<Vec<Returning>>,
     /// Why a vote cannot readmit nodes, as of the last refresh.
     outlook: Mutex<Option<Outlook>>,
@@ -77,8 +78,9 @@ pub(crate) struct ViewNodes {
     pub(crate) locked_out_by: OnceLock<NodeCause>,
     /// What the program needs the cluster to have, and what this view lacks of that.
     pub(crate) additions: Mutex<Additions>,
-    /// The nodes of the next view, once there is one.
-    next: OnceLock<Arc<Self>>,
+    is_superseded: AtomicBool,
+    /// The nodes of the router's newest view. A chain of successors would let one long lease keep every later view.
+    newest: Arc<Mutex<Weak<Self>>>,
     /// Wakes the waiters of all keys under this view when there is a next view.
     pub(crate) view_changed: Notify,
     pub(crate) refresh: Arc<RefreshSignal>,
@@ -106,7 +108,7 @@ impl ViewNodes {
         Self {
             view,
             confirmations: Confirmations::new(handles.len()),
-            probes: handles.iter().map(|_| Mutex::default()).collect(),
+            probes: handles.iter().map(|_| Default::default()).collect(),
             handles,
             created_at: clock::now(),
             returning: Mutex::default(),
@@ -115,7 +117,8 @@ impl ViewNodes {
             refusing: Mutex::default(),
             locked_out_by: OnceLock::new(),
             additions: Mutex::default(),
-            next: OnceLock::new(),
+            is_superseded: AtomicBool::new(false),
+            newest: Arc::default(),
             view_changed: Notify::new(),
             refresh,
             node_timeout: None,
@@ -130,30 +133,39 @@ impl ViewNodes {
         }
     }
 
-    /// Creates the nodes of the next view, and links them as the successor of `self`. Returns the
-    /// existing successor if there is one.
+    /// Creates the nodes of the next view, which supersedes this one.
     pub(crate) fn followed_by(&self, view: Arc<View>, handles: Vec<NodeHandle>) -> Arc<Self> {
         debug_assert!(
             view.id().epoch > self.view.id().epoch,
             "G10: epochs only increase"
         );
         debug_assert_eq!(handles.len(), view.len());
-        let next = self.next.get_or_init(|| {
-            let additions = self.additions.lock().followed_by(&self.view, &view).into();
-            let next = Self::new(view, handles, Arc::clone(&self.refresh));
-            let next = Self { additions, ..next };
-            Arc::new(next.with_node_timeout(self.node_timeout))
+        let next = Arc::new(Self {
+            additions: self.additions.lock().followed_by(&self.view, &view).into(),
+            newest: Arc::clone(&self.newest),
+            node_timeout: self.node_timeout,
+            ..Self::new(view, handles, Arc::clone(&self.refresh))
         });
-        Arc::clone(next)
+        *self.newest.lock() = Arc::downgrade(&next);
+        self.is_superseded.store(true, Ordering::Release);
+        next
     }
 
-    /// Returns the nodes of the newest view, or `None` if this view is the newest.
-    pub(crate) fn newest(&self) -> Option<&Arc<Self>> {
-        let mut newest = self.next.get()?;
-        while let Some(next) = newest.next.get() {
-            newest = next;
-        }
-        Some(newest)
+    /// Returns true if the router has a newer view.
+    #[inline]
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::Acquire)
+    }
+
+    /// Returns the nodes of the newest view, or `None` if this view is the newest or the router is gone.
+    #[inline]
+    pub(crate) fn newest(&self) -> Option<Arc<Self>> {
+        self.is_superseded().then(|| self.newest.lock().upgrade())?
+    }
+
+    /// Returns the nodes of the newest view, which may be this one.
+    pub(crate) fn latest(self: &Arc<Self>) -> Arc<Self> {
+        self.newest().unwrap_or_else(|| Arc::clone(self))
     }
 
     /// Handles a STALE reply by refreshing the cluster state, unless a newer view is already known.
@@ -163,17 +175,17 @@ impl ViewNodes {
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
         // M13: those steps may readmit the node, and the process may exit once this call has failed.
         self.refresh.await_first_steps(deadline).await;
-        if self.newest().is_some() {
+        if self.is_superseded() {
             return Ok(true);
         }
         let mut refreshed = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
         // B16: if another router's vote has renewed the range, the next poll finds its view.
-        while refreshed.has_more && self.needs_renewal() && self.newest().is_none() {
+        while refreshed.has_more && self.needs_renewal() && !self.is_superseded() {
             refreshed = self.refresh.poll(Some(deadline)).await.unwrap_or_default();
         }
         match refreshed.error {
-            Some(error) if self.newest().is_none() => Err(error),
-            _ => Ok(refreshed.made_progress || self.newest().is_some()),
+            Some(error) if !self.is_superseded() => Err(error),
+            _ => Ok(refreshed.made_progress || self.is_superseded()),
         }
     }
 
@@ -273,20 +285,28 @@ impl ViewNodes {
                     self.refresh.wake();
                 }
             }
-            Err(error) if self.newest().is_none() && self.may_be_removed(from, error) => {
-                self.refresh.wake()
-            }
-            // K3: the timeout counts from the first poll that misses the node.
-            Err(error)
-                if self.view.topology().failover()
-                    && may_fail_over(error)
-                    && self.handle(from).reply_time.mark_missed() =>
-            {
-                self.refresh.wake()
-            }
+            Err(error) if error.kind() == NodeErrorKind::Unreachable => self.on_silence(from),
+            Err(error) if error.kind() == NodeErrorKind::Timeout => self.on_silence(from),
+            Err(error) if may_fail_over(error) => self.on_failure(from),
             _ => {}
         }
         self.handle(from).meter.on_reply(answer, took);
+    }
+
+    /// Handles a request that `node` has not answered within its timeout. Takes no lock that a node could hold.
+    pub(crate) fn on_silence(&self, node: NodeIndex) {
+        if !self.is_superseded() && self.is_leaving(node) {
+            self.refresh.wake();
+        } else {
+            self.on_failure(node);
+        }
+    }
+
+    /// K3: the timeout of a failover counts from the first poll that misses the node.
+    fn on_failure(&self, node: NodeIndex) {
+        if self.view.topology().failover() && self.handle(node).reply_time.mark_missed() {
+            self.refresh.wake();
+        }
     }
 
     /// Wakes the reconciler if `answer` shows that the fence counter `slot` needs a new range (B16).
@@ -307,11 +327,17 @@ impl ViewNodes {
     /// Returns true if `error` may mean that a change has removed `node`, and its server has been
     /// stopped since (G13). That server can no longer tell this router about the newer view.
     fn may_be_removed(&self, node: NodeIndex, error: &NodeError) -> bool {
-        let name = &self.view.member(node).name;
-        matches!(
+        let is_silent = matches!(
             error.kind(),
             NodeErrorKind::Unreachable | NodeErrorKind::Timeout
-        ) && (self.view.next()).is_some_and(|next| next.nodes.iter().all(|it| it.name != *name))
+        );
+        is_silent && self.is_leaving(node)
+    }
+
+    /// Returns true if the view is joint, and its change removes `node`.
+    fn is_leaving(&self, node: NodeIndex) -> bool {
+        let name = &self.view.member(node).name;
+        (self.view.next()).is_some_and(|next| next.nodes.iter().all(|it| it.name != *name))
     }
 
     /// Returns true if a newer view may avoid the `refusal` of `node`.
@@ -320,7 +346,7 @@ impl ViewNodes {
             Refusal::Failed(error) => {
                 // M13: this router's first steps may complete a failover.
                 let may_be_out = self.view.is_moving(&self.handle(*node).name)
-                    && (self.refresh.has_first_steps() || self.newest().is_some());
+                    && (self.refresh.has_first_steps() || self.is_superseded());
                 may_be_out || self.may_be_removed(*node, error)
             }
             Refusal::OutOfFences => true,
@@ -555,7 +581,7 @@ impl ViewNodes {
         timeout: ReplyTimeout,
         reply: ReplyTo,
     ) {
-        let mut latest = self.probes[node.get()].lock();
+        let mut latest = self.probes[node.get()][usize::from(timeout.is_patient)].lock();
         if let Some(shared) = latest.upgrade()
             && shared.probe.can_replace(probe, self.view.view_lease())
             && let Some(waiters) = &mut *shared.waiters.lock()
@@ -642,6 +668,11 @@ struct SharedProbe {
 }
 
 impl Sink for SharedProbe {
+    fn keeps_waiting(&self, _: u32) -> bool {
+        self.view_nodes.on_silence(self.node);
+        true
+    }
+
     fn accept(self: Arc<Self>, _: u32, answer: Answer) {
         let sent_at = self.probe.sent_at;
         let took = clock::now().saturating_since(sent_at);

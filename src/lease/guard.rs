@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::proto::operation::extend::ExtendOutcome;
 use crate::proto::operation::release::ReleaseOutcome;
 use crate::proto::operation::running::Outcome;
 use crate::proto::time::Instant;
+use crate::runtime::ending;
 use crate::runtime::fork::SameProcess;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::telemetry::{events, handles};
@@ -316,7 +318,8 @@ impl Guard {
     /// Like [`extend`](Self::extend).
     pub async fn extend_to(&self, ttl: Duration) -> Result<(), Error> {
         self.lifecycle().check_tasks()?;
-        let extended = self.extend_with_restarts(ttl).await;
+        let mut extend = pin!(self.extend_with_restarts(ttl));
+        let extended = poll_fn(|context| ending::poll(extend.as_mut(), context)).await;
         handles::report_after_call();
         extended
     }
@@ -327,7 +330,7 @@ impl Guard {
             let key = lease.key.clone();
             Err(Error::Lost { key, reason })
         };
-        let view_nodes = lease.view_nodes.newest().unwrap_or(&lease.view_nodes);
+        let view_nodes = lease.view_nodes.latest();
         let ttl = Ttl::new(ttl, view_nodes.view.max_ttl())?;
         let mut restarts = 0;
         loop {

@@ -53,6 +53,7 @@ use crate::lease::local_queue::wait::QueueWait;
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 use crate::runtime::identity_hasher::IdentityHasher;
+use crate::runtime::random;
 use crate::runtime::shrink::shrink_if_sparse;
 use crate::telemetry::stats::Counters;
 
@@ -155,7 +156,7 @@ impl<H: Expires> LocalQueue<H> {
     pub(crate) fn new(counters: Arc<Counters>) -> Arc<Self> {
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
         Arc::new(Self {
-            seed: rand::random(),
+            seed: random::unique_id(),
             shards,
             is_closed: AtomicBool::new(false),
             counters,

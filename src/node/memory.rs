@@ -23,6 +23,7 @@ use crate::proto::node::message::{
     Answer, Incarnation, NodeError, NodeErrorKind, NodeState, Reply, Request,
 };
 use crate::proto::time::{Instant, without_slew_margin};
+use crate::runtime::executor::Executor;
 use crate::runtime::random;
 
 /// The TTL of a waiter hint.
@@ -215,12 +216,14 @@ impl MemoryNode {
 
 /// Sends `answer` at `due`, from the caller's runtime.
 fn send_at(due: Instant, reply: ReplyTo, answer: Answer) {
-    // Without a runtime, no caller waits.
-    if let Ok(runtime) = Handle::try_current() {
-        runtime.spawn(async move {
-            clock::sleep_until(due).await;
-            reply.send(answer);
-        });
+    let send = async move {
+        clock::sleep_until(due).await;
+        reply.send(answer);
+    };
+    match Handle::try_current() {
+        Ok(runtime) => drop(runtime.spawn(send)),
+        // Without a thread, the dropped reply reports an error.
+        Err(_) => drop(Executor::on_one_thread().map(|it| it.spawn(send))),
     }
 }
 
@@ -263,7 +266,7 @@ impl Node for MemoryNode {
         }
         let arrives = now + delay;
         // An immediate answer never times out, even if the request was submitted late.
-        let is_late = !delay.is_zero() && arrives > deadline;
+        let is_late = !delay.is_zero() && arrives > deadline && reply.postponed(arrives).is_none();
         let is_lost = condition == Condition::Hung || is_late;
         if !is_lost && delay.is_zero() {
             return reply.send(Ok(answer));

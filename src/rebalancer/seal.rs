@@ -175,7 +175,7 @@ impl Rebalancer {
                         };
                         failed_rounds += 1;
                         wait.check(view, vec![(node, SealBlocker::Refuses)], true)?;
-                        let pause = PREEMPTED_DELAY.wait(failed_rounds, rand::random());
+                        let pause = PREEMPTED_DELAY.wait(failed_rounds, fastrand::u32(..));
                         clock::sleep_until(clock::now() + pause).await;
                         continue;
                     }

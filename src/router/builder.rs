@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlock_ring::{MAX_MEMBERS, RingError};
-use tokio::runtime::Handle;
 
 use crate::clock::paused;
 use crate::cluster::registry::NodeRegistry;
@@ -285,7 +284,6 @@ impl RouterBuilder {
     /// # Errors
     /// Like [`Router::connect_lazy`].
     pub fn connect_lazy(self) -> Result<Router, Error> {
-        Handle::try_current().map_err(|_| Error::NoRuntime)?;
         let (connector, router) = self.into_parts()?;
         connector.spawn()?;
         Ok(router)

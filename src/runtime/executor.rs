@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use futures_util::future::BoxFuture;
 use tokio::runtime::{Handle, Id};
 
+use crate::clock::timer;
 use crate::error::Error;
 use crate::runtime::application::ApplicationContext;
 use crate::runtime::fork::ProcessOrigin;
@@ -57,6 +58,7 @@ impl Executor {
 
     fn new(host: std::io::Result<Host>) -> Result<Self, Error> {
         let host = host.map_err(|error| Error::Thread(Arc::new(error)))?;
+        timer::START_THREAD.get_or_init(|| || Some(Thread::shared().ok()?));
         let application = ApplicationContext::current();
         Ok(Self {
             host,

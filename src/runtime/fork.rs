@@ -13,6 +13,8 @@ use forkguard::atfork::Guard;
 #[cfg(windows)]
 use forkguard::noop::Guard;
 
+use crate::runtime::ending;
+
 /// Identifies the process that created an object.
 ///
 /// A fork handler in the C library detects forks, so a check costs one load. Comparing PIDs is not
@@ -97,14 +99,14 @@ impl<F: Future> SameProcess<F> {
     }
 }
 
-impl<F: Future + Unpin> Future for SameProcess<F> {
+impl<F: Future<Output: Send> + Send + Unpin> Future for SameProcess<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         if self.origin.is_forked_child() {
             return Poll::Ready((self.elsewhere)());
         }
-        (self.work.as_mut()).map_or(Poll::Pending, |it| Pin::new(it).poll(context))
+        (self.work.as_mut()).map_or(Poll::Pending, |it| ending::poll(Pin::new(it), context))
     }
 }
 

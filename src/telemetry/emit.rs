@@ -1,6 +1,8 @@
 //! Emits a `tracing` event. A thread that must not block calls no subscriber and no `log` logger, not
 //! even their filters. It copies the fields, and the log's helper emits the event.
 
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::level_filters::LevelFilter;
@@ -15,10 +17,11 @@ use crate::telemetry::span;
 macro_rules! emit {
     ($level:ident, $target:ident, $($fields:tt)+) => {{
         let site = $crate::telemetry::emit::site!($level, $target);
-        if !$crate::runtime::helper::must_not_block() {
-            tracing::event!(target: $target, tracing::Level::$level, $($fields)+)
-        } else if site.may_be_wanted() {
-            emit!(@copy site (0) [target: $target, tracing::Level::$level,] $($fields)+)
+        if site.may_be_wanted() {
+            let write = || tracing::event!(target: $target, tracing::Level::$level, $($fields)+);
+            if $crate::telemetry::emit::on_this_thread(write).is_none() {
+                emit!(@copy site (0) [target: $target, tracing::Level::$level,] $($fields)+)
+            }
         }
     }};
     (@copy $site:ident $bytes:tt [$($copied:tt)+] $message:literal) => {{
@@ -114,4 +117,29 @@ impl Site {
 
 pub(super) fn has_no_subscriber() -> bool {
     dispatcher::get_default(Dispatch::is::<NoSubscriber>)
+}
+
+/// Runs `call`, which calls the subscriber, unless this thread must not block or is ending.
+///
+/// The thread-locals of a subscriber may be destroyed before one of the application that holds a guard, and a panic
+/// in a destructor aborts the process. Thread-locals are destroyed in the reverse order of their first use, so one
+/// that is first used after a call shows whether the subscriber's still exist. Nothing shows that for a thread's
+/// first call.
+pub(super) fn on_this_thread<T>(call: impl FnOnce() -> T) -> Option<T> {
+    struct Witness;
+    impl Drop for Witness {
+        fn drop(&mut self) {
+            IS_ENDING.set(true);
+        }
+    }
+    thread_local! {
+        static IS_ENDING: Cell<bool> = const { Cell::new(false) };
+        static WITNESS: Witness = const { Witness };
+    }
+    if helper::must_not_block() || IS_ENDING.get() {
+        return None;
+    }
+    let output = catch_unwind(AssertUnwindSafe(call)).ok();
+    let _ = WITNESS.try_with(|_| ());
+    output
 }

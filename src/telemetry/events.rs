@@ -18,7 +18,7 @@ use crate::proto::node::message::NodeError;
 use crate::proto::node::message::ViewId;
 use crate::proto::redact::redact;
 use crate::runtime::{helper, log_queue};
-use crate::telemetry::emit::emit;
+use crate::telemetry::emit::{emit, on_this_thread};
 use crate::telemetry::metrics::Outcome;
 use crate::telemetry::notice::notice;
 use crate::telemetry::span::{self, CallSpan};
@@ -66,9 +66,13 @@ pub(crate) fn too_many_classes(class: &str) {
 }
 
 /// A lease ended while it was held. `is_news` is false if another lease of its set has been reported.
+///
+/// The warning is always queued, because it may be the first event of a thread that is ending.
 pub(crate) fn lease_lost(key: &Key, fence: Option<Fence>, reason: Loss, is_news: bool) {
     if is_news {
-        emit!(WARN, LEASE, event = "lost", %key, fence = fence.map(field::display), %reason, "a lease was lost");
+        helper::without_blocking(
+            || emit!(WARN, LEASE, event = "lost", %key, fence = fence.map(field::display), %reason, "a lease was lost"),
+        );
     } else {
         emit!(DEBUG, LEASE, event = "also_lost", %key, %reason, "another lease of a lost set was lost");
     }
@@ -89,7 +93,9 @@ pub(crate) fn released_too_late(key: &Key, fence: Fence, is_news: bool) {
     if !is_news {
         return lease_lost(key, Some(fence), Loss::Gone, false);
     }
-    emit!(WARN, LEASE, event = "released_too_late", %key, %fence, "the nodes no longer had the lease although it had not expired: was it deleted manually, or was a clock stepped?");
+    helper::without_blocking(
+        || emit!(WARN, LEASE, event = "released_too_late", %key, %fence, "the nodes no longer had the lease although it had not expired: was it deleted manually, or was a clock stepped?"),
+    );
 }
 
 /// Too few nodes answered a release: it is repeated in the background.
@@ -450,16 +456,18 @@ pub(crate) fn acquire(keys: usize, single: Option<Single<'_>>) -> Option<CallSpa
         1 => "sharded",
         _ => "quorum",
     });
-    Some(CallSpan::new(tracing::debug_span!(
-        target: ACQUIRE,
-        "acquire",
-        keys,
-        key,
-        mode,
-        attempts = field::Empty,
-        outcome = field::Empty,
-        fence = field::Empty,
-    )))
+    on_this_thread(|| {
+        CallSpan::new(tracing::debug_span!(
+            target: ACQUIRE,
+            "acquire",
+            keys,
+            key,
+            mode,
+            attempts = field::Empty,
+            outcome = field::Empty,
+            fence = field::Empty,
+        ))
+    })
 }
 
 /// Executes `call` in its span, and records its result there. See [`Outcome::from_error`] for `skips`.

@@ -11,3 +11,4 @@ mod overload;
 mod paused_time;
 mod shutdown;
 mod stopped;
+mod threads;

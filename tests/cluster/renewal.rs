@@ -1,11 +1,14 @@
 //! Views whose range of fences runs out (B16).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::Commands;
 use ringlock::{Change, Fence, Router};
 use ringlock_proto::lease::Key;
-use ringlock_test_support::{Arm, Cluster, TestNode, eventually, is_fence_of, ms};
+use ringlock_test_support::{
+    Arm, Cluster, RENEWED_TTL, TestNode, eventually, is_fence_of, ms, until_ok,
+};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 const KEY: &str = "k";
@@ -74,6 +77,28 @@ async fn a_range_is_renewed_at_a_quarter_and_leases_and_plans_outlast_that() {
             () = eventually(RENEWAL_TIMEOUT, "the change begins", is_joint) => {}
         }
     }
+}
+
+#[tokio::test]
+async fn a_long_lease_does_not_keep_the_views_after_its_own() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let builder = (cluster.builder().ttl(RENEWED_TTL))
+        .configure(|config| config.router.max_ttl = RENEWED_TTL);
+    let router = builder.connect().await.unwrap();
+    let held = router.acquire("held").await.unwrap();
+    let next_view = async || {
+        use_quarters(&cluster, &router, 4);
+        lock(&router).await;
+        held.extend().await.unwrap();
+        Arc::downgrade(&router.view())
+    };
+    // A lease remembers where it was for `max_ttl`, so that its release reaches those nodes too.
+    let second = next_view().await;
+    until_ok(RENEWAL_TIMEOUT, async || {
+        next_view().await;
+        second.upgrade().map_or(Ok(()), |_| Err("the view is kept"))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,6 @@
 //! A slow or stuck log costs little. These scenes set the subscriber of their whole process.
 
+use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -7,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use ringlock::{MemoryNode, Router, blocking};
 use ringlock_test_support::log::log_to;
-use ringlock_test_support::{TEST_TIMEOUT, ms, wait_until};
+use ringlock_test_support::{BRIEF_TTL, TEST_TIMEOUT, ms, wait_until};
 use tracing::Level;
 use tracing::dispatcher::set_global_default;
 
@@ -19,6 +20,7 @@ pub(crate) const SCENES: &[(&str, Scene)] = scenes![
     a_call_does_not_wait_for_the_events_of_others,
     no_exit_waits_for_a_log_that_is_known_to_be_stuck,
     a_stuck_log_keeps_few_events_and_reports_the_gap,
+    a_thread_that_is_ending_logs_without_the_subscribers_thread_locals,
 ];
 
 static BEGUN: AtomicUsize = AtomicUsize::new(0);
@@ -117,4 +119,43 @@ fn a_stuck_log_keeps_few_events_and_reports_the_gap(_: &Stage) {
     let count = |event| earlier.iter().filter(|it| it.starts_with(event)).count();
     assert!((500..FAILURES * 3 / 4).contains(&count("extend_failed")));
     assert_eq!(count("dropped"), 1);
+}
+
+/// The usual subscriber formats its lines in a thread-local, which may be destroyed before the application's.
+fn a_thread_that_is_ending_logs_without_the_subscribers_thread_locals(_: &Stage) {
+    struct LastCall(Option<(blocking::Router, blocking::Guard)>);
+    impl Drop for LastCall {
+        fn drop(&mut self) {
+            let (router, expired) = self.0.take().unwrap();
+            drop(expired);
+            drop(router.acquire("last").lock().unwrap());
+        }
+    }
+    thread_local! {
+        static LAST_CALL: RefCell<LastCall> = const { RefCell::new(LastCall(None)) };
+        static LINE: RefCell<String> = const { RefCell::new(String::new()) };
+    }
+    let (sender, lines) = mpsc::channel();
+    let log = log_to(Level::DEBUG, move |line| {
+        LINE.with_borrow_mut(|it| it.clone_from(&line));
+        let _ = sender.send(line);
+    });
+    set_global_default(log).unwrap();
+    std::panic::set_hook(Box::new(|_| std::process::abort()));
+    let router = blocking::Router::in_memory(1).unwrap();
+    let own = router.clone();
+    let worker = std::thread::spawn(move || {
+        LAST_CALL.with(|_| ());
+        let guard = own.acquire("held").ttl(BRIEF_TTL).lock().unwrap();
+        wait_until(TEST_TIMEOUT, "the lease expires", || {
+            guard.remaining().is_zero()
+        });
+        LAST_CALL.with_borrow_mut(|it| it.0 = Some((own, guard)));
+    });
+    worker.join().unwrap();
+    drop(router);
+    let lines: Vec<_> = lines.try_iter().collect();
+    for expected in ["lost held", "released last"] {
+        assert!(lines.iter().any(|it| it == expected), "{lines:?}");
+    }
 }

@@ -31,6 +31,7 @@ mod refusals;
 mod sentinel;
 mod shared_checks;
 mod slots;
+mod slow_servers;
 mod stalled_files;
 mod stalls;
 #[cfg(feature = "tls")]

@@ -29,7 +29,7 @@ pub struct RenewalSchedule {
 }
 
 impl RenewalSchedule {
-    /// Creates the schedule for a lease that is granted at `now` and renewed every `interval`.
+    /// Creates the schedule for a lease whose validity counts from `now`, and which is renewed every `interval`.
     ///
     /// Leases are often acquired in bursts, so the first renewal falls at a random point in the
     /// second half of the interval. `random` must be uniform in [0, 1).
@@ -43,12 +43,13 @@ impl RenewalSchedule {
         }
     }
 
-    /// Records an extend that succeeded at `now`, in a view that grants `max_ttl`.
+    /// Records the success of an extend that began at `t0`, in a view that grants `max_ttl`. The lease counts from
+    /// then, so a slow reply must not postpone the next renewal (X10).
     /// The next one is up to a tenth of the interval early, so that renewals that
     /// started together spread out.
-    pub fn extended(&mut self, now: Instant, interval: Duration, max_ttl: Duration, random: f64) {
+    pub fn extended(&mut self, t0: Instant, interval: Duration, max_ttl: Duration, random: f64) {
         let interval = nanos(interval).min(nanos(max_ttl) / 3);
-        self.at = early_deadline(now, interval, random / 10.0);
+        self.at = early_deadline(t0, interval, random / 10.0);
         (self.awaits_view, self.is_in_flight, self.has_failed) = (false, false, false);
     }
 

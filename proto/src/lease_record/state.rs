@@ -279,7 +279,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         self.record.granted(grant.fences, until, grant.known);
         let trip = now.saturating_since(self.began).as_micros();
         self.rtt = u32::try_from(trip).unwrap_or(u32::MAX);
-        self.renew_from(now, random);
+        self.renew_from(self.began, random);
     }
 
     fn renew_from(&mut self, now: Instant, random: f64) {
@@ -477,7 +477,7 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
                 };
                 self.record.extended(at, placement, until, now);
                 if let (Some(renewals), Some(keep)) = (&mut self.renewals, self.terms.keep_alive) {
-                    renewals.extended(now, keep.interval(), at.view().max_ttl(), random);
+                    renewals.extended(t0, keep.interval(), at.view().max_ttl(), random);
                 }
             }
             ExtendOutcome::Unchanged { refusals, .. } => {

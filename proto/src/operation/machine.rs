@@ -3,9 +3,7 @@
 
 use ringlock_ring::NodeIndex;
 
-use crate::node::message::{
-    Answer, CurrentHolder, NodeError, NodeErrorKind, Reply, Request, ViewId,
-};
+use crate::node::message::{Answer, CurrentHolder, NodeError, Reply, Request, ViewId};
 use crate::quorum::{Placement, Voter, VoterSet};
 use crate::time::Instant;
 
@@ -145,7 +143,7 @@ impl Refusal {
 
     /// Returns true if the connection broke after the request was sent. A new one may work.
     pub fn is_disconnect(&self) -> bool {
-        matches!(self, Self::Failed(error) if error.kind() == NodeErrorKind::Unreachable && !error.is_unsent())
+        matches!(self, Self::Failed(error) if error.is_disconnect())
     }
 
     /// Converts an unsuccessful or unexpected reply to a refusal.
@@ -186,6 +184,19 @@ pub fn confirms_view(answer: &Answer, view: ViewId) -> bool {
     }
 }
 
+/// Returns true if an operation that has this `answer` from one node should stop waiting for its silent nodes (X14).
+///
+/// A new operation can use a new connection or a newer view. A contended attempt also must not keep its entries
+/// from a rival. Any other answer would be the same again, so the silent nodes are the only hope.
+pub fn ends_patience(answer: &Answer, is_extend: bool) -> bool {
+    match answer {
+        Ok(Reply::Busy(_) | Reply::Full { .. }) => !is_extend,
+        Ok(Reply::Stale(serving)) => serving.is_some(),
+        Ok(_) => false,
+        Err(error) => error.is_disconnect(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,6 +214,27 @@ mod tests {
             stamped: Some(stamped.into()),
             incarnation: "run-1".into(),
         })))
+    }
+
+    #[test]
+    fn only_news_ends_the_wait_for_silent_nodes() {
+        let busy = Ok(Reply::Busy(CurrentHolder {
+            holder: None,
+            remaining: None,
+        }));
+        let failed = |kind| Err(NodeError::new(kind, "no answer"));
+        for (answer, ends_attempt, ends_extend) in [
+            (busy, true, false),
+            (Ok(Reply::Stale(Some(VIEW))), true, true),
+            (failed(NodeErrorKind::Unreachable), true, true),
+            (Ok(Reply::Stale(None)), false, false),
+            (Ok(Reply::Granted { counter: 1 }), false, false),
+            (Ok(Reply::Lost(None)), false, false),
+            (failed(NodeErrorKind::Timeout), false, false),
+        ] {
+            let ends = [false, true].map(|is_extend| ends_patience(&answer, is_extend));
+            assert_eq!(ends, [ends_attempt, ends_extend], "{answer:?}");
+        }
     }
 
     #[test]

@@ -73,7 +73,7 @@ impl Taker for AcquirePermitCall {
     async fn try_once(&mut self, limits: Limits, free: &[u16]) -> Attempted<Vec<Guard>> {
         let view_nodes = self.each.leases.nodes();
         let limit = self.limit(&view_nodes)?;
-        let numbers = pick(free, rand::random_range(0..limit), limit).take(self.weight.into());
+        let numbers = pick(free, fastrand::u16(..limit), limit).take(self.weight.into());
         let attempt = self.attempt(&view_nodes, limits, limit, numbers.collect());
         Ok(attempt.await)
     }
@@ -333,7 +333,7 @@ fn split_into_leases(lease: Arc<Lease>, granted: &PermitGrant, now: Instant) -> 
             None,
             began,
         );
-        one.update(|lease_state| lease_state.granted(&granted.grant, now, rand::random()));
+        one.update(|lease_state| lease_state.granted(&granted.grant, now, fastrand::f64()));
         one
     };
     granted.numbers.iter().map(one).collect()

@@ -195,7 +195,7 @@ impl<'a> Dispatcher<'a> {
         } else {
             MAX_WATCHED_PERMITS
         };
-        let numbers = pick(&[], rand::random_range(0..limit), limit).take(count.into());
+        let numbers = pick(&[], fastrand::u16(..limit), limit).take(count.into());
         let permits = numbers.map(|it| lane.unit.semaphore.permit(Permit::Number(it)));
         let callers = PermitCallers {
             watched: permits.collect(),
@@ -259,7 +259,7 @@ impl<'a> Dispatcher<'a> {
                     .await;
                 continue;
             }
-            if served > 0 || self.view_nodes.newest().is_some() {
+            if served > 0 || self.view_nodes.is_superseded() {
                 return Ok(Join::Always);
             }
             if lane.first_weight(below) != weight {
@@ -323,7 +323,7 @@ impl<'a> Dispatcher<'a> {
         if let Some((watch, began)) = turnover {
             let mut view_changed = pin!(view_nodes.view_changed.notified());
             view_changed.as_mut().enable();
-            if view_nodes.newest().is_some() {
+            if view_nodes.is_superseded() {
                 return None;
             }
             tokio::select! {
@@ -339,7 +339,7 @@ impl<'a> Dispatcher<'a> {
             } else {
                 2
             };
-            clock::sleep_until(now + Backoff::SPLIT.wait(failures, rand::random())).await;
+            clock::sleep_until(now + Backoff::SPLIT.wait(failures, fastrand::u32(..))).await;
         }
         (event != WatchEvent::Lost).then_some(since)
     }
@@ -371,7 +371,7 @@ impl<'a> Dispatcher<'a> {
     /// Makes one attempt for each call. Returns the number of granted permits, and the last refusal.
     async fn send(&mut self, batch: Batch<'_>) -> (usize, Option<Refused>) {
         let (limit, began, view_nodes) = (self.limit, clock::now(), &self.view_nodes);
-        let numbers: Vec<_> = pick(&self.free, rand::random_range(0..limit), limit).collect();
+        let numbers: Vec<_> = pick(&self.free, fastrand::u16(..limit), limit).collect();
         let available = if self.is_quorum() {
             self.free.len().min(numbers.len())
         } else {
@@ -443,7 +443,7 @@ impl Taker for Turn<'_, '_> {
             let is_out_of_turn =
                 || waiter.is_behind() || !waiter.has_place() && dispatcher.may_have_rivals();
             // In a newer view, the queue may be on another node.
-            if dispatcher.view_nodes.newest().is_some()
+            if dispatcher.view_nodes.is_superseded()
                 || lane.first_weight(below).is_none_or(|it| it > limit)
                 || *served >= limit.into()
                 || *served > 0 && is_out_of_turn()

@@ -26,9 +26,9 @@ const CHECKS_PER_INTERVAL: usize = 2;
 pub(crate) async fn run(membership: Weak<Membership>) {
     let current = || Some(membership.upgrade()?.current());
     let mut histories = BTreeMap::new();
-    let (mut next, mut started) = (usize::from(rand::random::<u16>()), clock::now());
+    let (mut next, mut started) = (fastrand::usize(..1 << 16), clock::now());
     while let Some(interval) = current().map(|it| check_interval(&it.view)) {
-        clock::sleep_until(started + interval.mul_f64(rand::random_range(0.8..1.0))).await;
+        clock::sleep_until(started + interval.mul_f64(1.0 - fastrand::f64() / 5.0)).await;
         let Some(nodes) = current() else { return };
         let count = nodes.view.len();
         (next, started) = ((next + CHECKS_PER_INTERVAL) % count, clock::now());

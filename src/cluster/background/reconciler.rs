@@ -534,7 +534,7 @@ impl Reconciler {
                     && view.nonces() != view_nodes.view.nonces();
                 // B16: so does a renewal, because a call may have met the end of the range.
                 if is_overdue || view_nodes.needs_renewal() {
-                    clock::sleep_until(now + MAX_URGENT_PROPOSAL_DELAY.mul_f64(rand::random()))
+                    clock::sleep_until(now + MAX_URGENT_PROPOSAL_DELAY.mul_f64(fastrand::f64()))
                         .await;
                     return self.propose(view_nodes, *view).await;
                 }

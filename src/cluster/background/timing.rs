@@ -43,7 +43,7 @@ impl ProposalTimer {
     /// Starts the timer with a random delay up to the given maximum, unless it is already running.
     /// Returns its deadline, or `None` once it has expired and the router should propose.
     pub(crate) fn pending_until(&mut self, now: Instant, stand_by: Duration) -> Option<Instant> {
-        let at = || now + stand_by.mul_f64(rand::random());
+        let at = || now + stand_by.mul_f64(fastrand::f64());
         let due = *self.0.get_or_insert_with(at);
         self.0 = Some(due).filter(|due| now < *due);
         self.0
@@ -77,7 +77,7 @@ pub(crate) fn proposal_jitter(view: &View, next: &View) -> Duration {
 /// view's confirmation expires. The jitter spreads out the checks of different routers.
 pub(crate) fn idle_interval(view: &View) -> Duration {
     let half = view.view_lease() / 2;
-    half - half.mul_f64(rand::random::<f64>() / 5.0)
+    half - half.mul_f64(fastrand::f64() / 5.0)
 }
 
 /// Returns a future that completes when one of `handles` may have restarted or failed over after

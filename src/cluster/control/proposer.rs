@@ -83,7 +83,7 @@ pub(crate) async fn decide(
             }
             BallotOutcome::Preempted(higher) => {
                 round = higher.round.saturating_add(1);
-                let wait = PREEMPTED_DELAY.wait(ballots, rand::random());
+                let wait = PREEMPTED_DELAY.wait(ballots, fastrand::u32(..));
                 clock::sleep_until(clock::now() + wait).await;
             }
         }

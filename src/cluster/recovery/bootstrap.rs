@@ -89,7 +89,7 @@ pub(crate) async fn run(
         .map(|(_, status)| status)
         .collect();
     let names = servers.iter().map(|server| server.name.to_string());
-    let takeover_delay = TAKEOVER_DELAY + TAKEOVER_DELAY.mul_f64(rand::random());
+    let takeover_delay = TAKEOVER_DELAY + TAKEOVER_DELAY.mul_f64(fastrand::f64());
     let (now, proposer) = (clock::now(), random::unique_id());
     let first_reports = reports(servers, statuses.clone(), vec![None; servers.len()]);
     let mut bootstrap = Bootstrap::new(
@@ -185,7 +185,7 @@ async fn send(
     let reply = reply.map_err(|error| NodeCause::failed(&servers[index].name, error))?;
     bootstrap.on_reply(clock::now(), index, request, &reply);
     if !matches!(reply, Reply::Done | Reply::Promised(_)) {
-        clock::sleep_until(clock::now() + RETRY_DELAY.mul_f64(rand::random())).await;
+        clock::sleep_until(clock::now() + RETRY_DELAY.mul_f64(fastrand::f64())).await;
     }
     Ok(())
 }
@@ -214,7 +214,7 @@ fn next_poll(bootstrap: &Bootstrap, caller: &BootstrapCaller<'_>, now: Instant) 
         Some(due) => {
             // There may be thousands of followers, so they poll no more often than idle routers.
             let interval = bootstrap.known_view().map_or(POLL_INTERVAL, idle_interval);
-            (due + RETRY_DELAY.mul_f64(rand::random())).min(now + interval)
+            (due + RETRY_DELAY.mul_f64(fastrand::f64())).min(now + interval)
         }
     }
 }

@@ -6,6 +6,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -25,7 +26,7 @@ use crate::proto::lease::Token;
 use crate::proto::node::message::{Answer, FenceCounterId, NodeError, NodeErrorKind, Request};
 use crate::proto::operation::acquire::Attempt;
 use crate::proto::operation::extend::ExtendOutcome;
-use crate::proto::operation::machine::{Event, Machine, Step};
+use crate::proto::operation::machine::{Event, Machine, Step, ends_patience};
 use crate::proto::operation::running::{Outcome, Running};
 use crate::proto::quorum::Placement;
 use crate::proto::time::Instant;
@@ -33,6 +34,15 @@ use crate::runtime::helper::without_blocking;
 use crate::runtime::lifecycle::Lifecycle;
 use crate::runtime::wake::Caller;
 use crate::telemetry::events;
+
+/// How long an operation waits for its nodes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TimeLimit {
+    /// No node is awaited beyond this time.
+    pub(crate) until: Option<Instant>,
+    /// Whether a silent node is awaited too, because another request could only queue behind this one (X14).
+    pub(crate) is_patient: bool,
+}
 
 /// One operation of a lease in flight.
 pub(crate) struct Operation {
@@ -42,9 +52,12 @@ pub(crate) struct Operation {
     /// The key's fence counter in that view.
     counter: FenceCounterId,
     t0: Instant,
-    limit: Option<Instant>,
+    limit: TimeLimit,
+    /// Set by a reply after which another operation could do better than this one.
+    is_worth_repeating: AtomicBool,
     core: Mutex<Core>,
-    _outstanding: Option<Outstanding>,
+    /// `Some` for an extend.
+    outstanding: Option<Outstanding>,
 }
 
 struct Core {
@@ -65,7 +78,7 @@ impl Operation {
     pub(crate) fn attempt(
         lease: &Arc<Lease>,
         instead_of: Option<&Token>,
-        limit: Option<Instant>,
+        limit: TimeLimit,
     ) -> OperationFuture {
         let mut params = lease.params();
         params.previous_token = instead_of.cloned();
@@ -79,7 +92,7 @@ impl Operation {
         machine: Running,
         lease: &Arc<Lease>,
         at: Arc<ViewNodes>,
-        limit: Option<Instant>,
+        limit: TimeLimit,
     ) -> OperationFuture {
         let t0 = machine.started_at();
         let probes = at.confirmations.probes(&at.view, machine.placement(), t0);
@@ -91,6 +104,7 @@ impl Operation {
             counter: machine.placement().slot(),
             t0,
             limit,
+            is_worth_repeating: AtomicBool::new(false),
             core: Mutex::new(Core {
                 driver: Driver::new(machine),
                 is_sending: false,
@@ -98,7 +112,7 @@ impl Operation {
                 caller: Caller::default(),
                 slot: None,
             }),
-            _outstanding: is_extend.then(|| lease.context.outstanding.start()),
+            outstanding: is_extend.then(|| lease.context.outstanding.start()),
         });
         // The operation starts at `t0`.
         operation.feed(t0, Event::Start { probes });
@@ -119,7 +133,7 @@ impl Operation {
             now,
             confirmed_at: at.confirmations.for_operation(&at.view, self.t0),
             is_shared: lease.sharing.is_shared(),
-            random: rand::random(),
+            random: fastrand::f64(),
         };
         let mut core = self.core.lock();
         if let Some(outcome) =
@@ -182,8 +196,13 @@ impl Operation {
             let (from, answer) = (node, Err(unsent));
             return self.feed(now, Event::Answered { from, step, answer });
         }
-        let deadline = at.deadline(ttl, now, self.limit);
-        let reply_timeout = at.reply_timeout(ttl, now, self.limit);
+        let TimeLimit { until, is_patient } = self.limit;
+        let deadline = at.deadline(ttl, now, until);
+        let mut reply_timeout = at.reply_timeout(ttl, now, until).patient(is_patient);
+        // X4: an extend counts for as long as its lease is valid.
+        if let Some(valid_until) = until.filter(|_| self.outstanding.is_some()) {
+            reply_timeout.latest = valid_until;
+        }
         let sink = Arc::clone(self) as Arc<dyn Sink>;
         let mut reply = ReplyTo::new(sink, ticket(node, step, now > self.t0));
         if step == Step::Probe {
@@ -205,8 +224,16 @@ impl Operation {
 }
 
 impl Sink for Operation {
+    fn keeps_waiting(&self, ticket: u32) -> bool {
+        self.at.on_silence(node(ticket));
+        !self.is_worth_repeating.load(Ordering::Relaxed)
+    }
+
     fn accept(self: Arc<Self>, ticket: u32, answer: Answer) {
-        let (from, step) = (NodeIndex::new((ticket >> 8) as u16), step(ticket));
+        let (from, step) = (node(ticket), step(ticket));
+        if ends_patience(&answer, self.outstanding.is_some()) {
+            self.is_worth_repeating.store(true, Ordering::Relaxed);
+        }
         let now = clock::now();
         // The send time of later requests is not kept.
         let was_first = ticket & LATER == 0;
@@ -228,6 +255,10 @@ const LATER: u32 = 0x80;
 fn ticket(node: NodeIndex, step: Step, is_later: bool) -> u32 {
     let mark = if is_later { LATER } else { 0 };
     (node.get() as u32) << 8 | mark | step as u32
+}
+
+fn node(ticket: u32) -> NodeIndex {
+    NodeIndex::new((ticket >> 8) as u16)
 }
 
 fn step(ticket: u32) -> Step {

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use ringlock_ring::NodeIndex;
 
 use crate::clock;
-use crate::lease::lifecycle::operation::{Operation, OperationFuture};
+use crate::lease::lifecycle::operation::{Operation, OperationFuture, TimeLimit};
 use crate::lease::lifecycle::release;
 use crate::lease::state::{AttemptProgress, Holding, Lease, Phase};
 use crate::node::{ReplyTo, Sink};
@@ -38,11 +38,7 @@ pub(crate) enum PendingAttempt {
 impl PendingAttempt {
     /// Starts an attempt to acquire `lease`, waiting for no node past `limit`. With `instead_of`,
     /// the attempt adopts that token's entries (H2).
-    pub(crate) fn start(
-        lease: &Arc<Lease>,
-        instead_of: Option<&Token>,
-        limit: Option<Instant>,
-    ) -> Self {
+    pub(crate) fn start(lease: &Arc<Lease>, instead_of: Option<&Token>, limit: TimeLimit) -> Self {
         if instead_of.is_none() && ask_owner(lease, limit) {
             let (lease, is_over) = (Arc::clone(lease), false);
             return Self::Owner(OwnerFuture { lease, is_over });
@@ -110,7 +106,7 @@ impl Drop for OwnerFuture {
 
 /// Sends ACQUIRE to the key's owner, with a timeout no later than `limit`. Returns false without
 /// sending if the key has several nodes, or other nodes must confirm the view (G3).
-fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
+fn ask_owner(lease: &Arc<Lease>, limit: TimeLimit) -> bool {
     let at = &lease.view_nodes;
     let mut state = lease.state.lock();
     let (placement, t0) = (
@@ -136,8 +132,8 @@ fn ask_owner(lease: &Arc<Lease>, limit: Option<Instant>) -> bool {
         floor: 0,
         count,
     };
-    let deadline = at.deadline(lease.ttl, t0, limit);
-    let reply_timeout = at.reply_timeout(lease.ttl, t0, limit);
+    let deadline = at.deadline(lease.ttl, t0, limit.until);
+    let reply_timeout = (at.reply_timeout(lease.ttl, t0, limit.until)).patient(limit.is_patient);
     let sink = Arc::clone(lease) as Arc<dyn Sink>;
     let reply = ReplyTo::new(sink, ATTEMPT | owner.get() as u32).with(reply_timeout);
     at.handle(owner).ask(request, deadline, reply);
@@ -183,7 +179,7 @@ fn answered(lease: &Arc<Lease>, owner: NodeIndex, answer: Answer) {
     if let Some(grant) = grant {
         let counters = &lease.context.counters;
         state.update(counters, lease.series, |lease_state| {
-            lease_state.granted(&grant, now, rand::random())
+            lease_state.granted(&grant, now, fastrand::f64())
         });
     }
     drop(state);
@@ -207,6 +203,11 @@ fn abandon(lease: &Arc<Lease>, now: Instant) {
 
 /// A lease receives some replies directly: those to a single-node attempt, and those to a release.
 impl Sink for Lease {
+    fn keeps_waiting(&self, ticket: u32) -> bool {
+        self.view_nodes.on_silence(NodeIndex::new(ticket as u16));
+        true
+    }
+
     fn accept(self: Arc<Self>, ticket: u32, answer: Answer) {
         let from = NodeIndex::new(ticket as u16);
         match ticket & ATTEMPT {

@@ -190,7 +190,7 @@ impl PendingRelease {
         let (lease, at, now) = (&self.lease, &self.at, clock::now());
         let owed = self.owed.lock();
         let request = owed.request(lease.key.clone(), lease.current_token());
-        let reply_timeout = at.reply_timeout(lease.ttl, now, Some(owed.until()));
+        let reply_timeout = (at.reply_timeout(lease.ttl, now, Some(owed.until()))).patient(true);
         drop(owed);
         let reply = ReplyTo::new(Arc::clone(self) as Arc<dyn Sink>, 0).with(reply_timeout);
         at.handle(self.node)
@@ -211,7 +211,7 @@ impl PendingRelease {
         }
         let context = &self.lease.context;
         let has_room = || context.pending_releases.load(Ordering::Relaxed) <= MAX_DEFERRED;
-        let owed = self.owed.lock().on(answer, clock::now(), rand::random());
+        let owed = self.owed.lock().on(answer, clock::now(), fastrand::u32(..));
         match owed {
             ReleaseStep::Nothing => {}
             ReleaseStep::Now => self.send(),
@@ -231,10 +231,7 @@ impl PendingRelease {
     /// Returns true if an entry on this node cannot block the key, because a quorum of the other
     /// nodes has been answering since the lease's attempt.
     fn is_dispensable(&self) -> bool {
-        let (at, name) = (
-            self.at.newest().unwrap_or(&self.at),
-            &self.at.handle(self.node).name,
-        );
+        let (at, name) = (self.at.latest(), &self.at.handle(self.node).name);
         let (placement, began) = (
             at.view.place(&self.lease.key),
             self.lease.read(LeaseState::began),

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::{Error, Loss};
-use crate::lease::lifecycle::operation::{Operation, OperationFuture};
+use crate::lease::lifecycle::operation::{Operation, OperationFuture, TimeLimit};
 use crate::lease::lifecycle::renewal_queue::{Renew, RenewalSlot};
 use crate::lease::reuse::retained::Retained;
 use crate::lease::scheduler::Due;
@@ -79,7 +79,10 @@ impl Lease {
             // I3: if the lease were reused, a late reply could release an entry of the next caller.
             retained.end();
         }
-        let limit = Some(params.valid_until);
+        let limit = TimeLimit {
+            until: Some(params.valid_until),
+            is_patient: true,
+        };
         let extend = Operation::start(Running::Extend(Extend::new(params)), self, at, limit);
         if is_opened {
             self.leave_queue();
@@ -107,7 +110,7 @@ fn extend(
     ttl: Ttl,
     t0: Instant,
 ) -> Option<(Arc<ViewNodes>, ExtendParams)> {
-    let newest = lease_state.record().newest().at.newest().map(Arc::clone);
+    let newest = lease_state.record().newest().at.newest();
     let token = lease.current_token();
     let params = lease_state.extend(newest, (&lease.key, &token), ttl, t0)?;
     // Under the lease's mutex, so that its end comes afterward.

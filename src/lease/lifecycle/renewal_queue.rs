@@ -15,6 +15,7 @@ use crate::lease::scheduler::{Due, Scheduler};
 use crate::proto::lease_record::renewal_window::{RenewalWindow, StartedRenewal};
 use crate::proto::quorum::Placement;
 use crate::proto::time::Instant;
+use crate::runtime::cork::corked;
 
 /// The task wake-ups that a renewal may wait for. A smaller window would not shorten them.
 const WAKE_UPS_PER_RENEWAL: u32 = 4;
@@ -106,18 +107,20 @@ impl Due for RenewalQueue {
             let batch: Vec<_> = self.update(set, |window| {
                 std::iter::from_fn(|| window.start_next(now)).collect()
             });
-            for (lease, started) in batch {
-                let slot = RenewalSlot {
-                    queue: Arc::clone(&self),
-                    set,
-                    started,
-                    own_delay,
-                    node_timeout: None,
-                };
-                if let Some(lease) = lease.upgrade() {
-                    lease.start_renewal(slot);
+            corked(|| {
+                for (lease, started) in batch {
+                    let slot = RenewalSlot {
+                        queue: Arc::clone(&self),
+                        set,
+                        started,
+                        own_delay,
+                        node_timeout: None,
+                    };
+                    if let Some(lease) = lease.upgrade() {
+                        lease.start_renewal(slot);
+                    }
                 }
-            }
+            });
         }
         None
     }

@@ -214,8 +214,8 @@ impl Offer {
             return lease.may_be_idle();
         }
         // The key may have moved since the grant, and writers set their intent where it is now.
-        let view_nodes = lease.view_nodes.newest().unwrap_or(&lease.view_nodes);
-        match interest(view_nodes, &lease.key, <dyn Node>::intent) {
+        let view_nodes = lease.view_nodes.latest();
+        match interest(&view_nodes, &lease.key, <dyn Node>::intent) {
             Interest::Nobody => true,
             Interest::Somebody => false,
             Interest::Unknown => self.joined.fetch_add(1, Ordering::Relaxed) < max.max(1),

@@ -74,7 +74,7 @@ impl Retention {
         // I3: add jitter, so that leases acquired together are not all replaced together.
         let kept = retain
             .saturating_sub(drift(retain))
-            .mul_f64(1.0 - rand::random::<f64>() / 2.0);
+            .mul_f64(1.0 - fastrand::f64() / 2.0);
         Some(Arc::new(Retained {
             retention: Arc::clone(self),
             place: queue_id,

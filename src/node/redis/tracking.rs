@@ -70,7 +70,7 @@ impl Tracker {
     /// Waits for a command to send, or for the retry after this many failed connects. Returns false if the
     /// tracker is closed.
     async fn is_wanted(&self, failures: u32) -> bool {
-        let backoff = Backoff::RECONNECT.wait(failures, rand::random());
+        let backoff = Backoff::RECONNECT.wait(failures, fastrand::u32(..));
         loop {
             let retry_at = {
                 let state = self.state.lock();

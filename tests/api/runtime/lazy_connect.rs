@@ -154,14 +154,17 @@ async fn a_shutdown_ends_waiting_calls_and_a_drop_ends_every_task() {
 }
 
 #[test]
-fn only_a_blocking_router_needs_no_runtime() {
+fn only_a_router_on_the_current_runtime_needs_one() {
     let (mut server, url) = stopped_server();
-    assert!(matches!(Router::connect_lazy(&url), Err(Error::NoRuntime)));
+    let builder = Router::builder().node("a", &url).on_current_runtime();
+    assert!(matches!(builder.connect_lazy(), Err(Error::NoRuntime)));
+    let plain = Router::connect_lazy(&url).unwrap();
     let invalid = blocking::Router::connect_lazy(format!("{url}&init=maybe"));
     assert!(matches!(invalid, Err(Error::Config(_))));
     let router = blocking::Router::connect_lazy(url).unwrap();
     assert_outage(&router.check_ready().unwrap_err());
     server.spawn();
     router.acquire(KEY).lock().unwrap().release().unwrap();
+    drop(pollster::block_on(plain.acquire(KEY).into_future()).unwrap());
     router.check_ready().unwrap();
 }

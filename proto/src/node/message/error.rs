@@ -142,6 +142,12 @@ impl NodeError {
         self.is_unsent
     }
 
+    /// Returns true if the connection broke while the request was in flight.
+    #[doc(hidden)]
+    pub fn is_disconnect(&self) -> bool {
+        self.kind() == NodeErrorKind::Unreachable && !self.is_unsent()
+    }
+
     /// Creates the error for a node whose address leads to a different member of the cluster.
     pub fn another_member() -> Self {
         Self::new(

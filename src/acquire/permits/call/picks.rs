@@ -37,7 +37,7 @@ impl Picks {
             && self.unchanged < MAX_UNCHANGED_PICKS;
         if may_be_divided {
             let backoff = split_backoff(refused.failed.elapsed(), call.node_timeout());
-            clock::sleep_until(clock::now() + backoff.wait(self.count, rand::random())).await;
+            clock::sleep_until(clock::now() + backoff.wait(self.count, fastrand::u32(..))).await;
         }
         may_be_divided || refused.free.len() >= refused.needed.into()
     }

@@ -160,7 +160,7 @@ impl Lease {
         next: NextHolder,
         now: Instant,
     ) -> Result<(Arc<Self>, Fence), Arc<Self>> {
-        if self.view_nodes.newest().is_some() || self.token.text() != text {
+        if self.view_nodes.is_superseded() || self.token.text() != text {
             return Err(self);
         }
         if Arc::get_mut(&mut self).is_none() {
@@ -172,7 +172,7 @@ impl Lease {
             let lease_state = &mut own.state.get_mut().lease_state;
             // Readers that join the first one also need their full TTL.
             let terms = (next.ttl, next.is_reader);
-            let (keep_alive, random) = (next.keep_alive, rand::random());
+            let (keep_alive, random) = (next.keep_alive, fastrand::f64());
             let fence = lease_state.reuse(lasts_until, terms, keep_alive, now, random)?;
             (own.ttl, own.series.class) = (next.ttl, next.class);
             own.sharing = Sharing::taken_over(next.is_reader);

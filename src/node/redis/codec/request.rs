@@ -8,6 +8,8 @@
 //! - `latest` caps that postponement, in real time. It is the caller's time limit, or two node
 //!   timeouts if there is none, and at most half the TTL. A request without a `ReplyTimeout` is
 //!   not postponed in this way.
+//! - A *patient* request waits until `latest` even for a silent server, unless its sink objects (X14). For an
+//!   extend, `latest` is the end of its lease.
 //! - `limit` equals `latest` if the caller set a time limit, and is `None` otherwise. It caps the
 //!   extra time for a reply that awaits an identity check; see [`PendingRequest::await_check`].
 //! - `SILENCE_TIMEOUT` applies to the connection, which is closed if the server owes a reply and
@@ -56,6 +58,9 @@ impl PendingRequest {
     /// has not passed.
     pub(crate) fn is_awaited(&mut self, now: Instant, heard_at: Instant) -> bool {
         self.deadline = self.deadline.max(self.reply.waits_until(heard_at));
+        if now >= self.deadline {
+            self.deadline = self.reply.postponed(now).unwrap_or(self.deadline);
+        }
         now < self.deadline
     }
 

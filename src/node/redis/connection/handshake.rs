@@ -80,7 +80,7 @@ pub(crate) async fn connect(
     attempt: &Attempt,
 ) -> Result<Connection, NodeError> {
     let mut exchange = Exchange::open(address, attempt).await?;
-    attempt.set_step("the server does not identify itself");
+    attempt.set_step("the server does not answer");
     let verified_at = clock::now();
     let (has_pushes, identity) = match exchange.identify_with_pushes().await {
         Ok(identified) => identified,
@@ -315,6 +315,8 @@ impl<'a> Exchange<'a> {
         let [loaded, probed, time, status] = split_replies(&answers);
         match Replies::new(loaded).next() {
             Some(Value::Bulk(sha)) if sha == dialect.scripts.sha(Script::Status) => {}
+            // A full server may refuse even a script that it has, and must still renew leases.
+            Some(Value::Error(line)) if ErrorReply::parse(line).code == "OOM" => {}
             other => return Err(required(other, "SCRIPT LOAD")),
         }
         let capabilities = decode_probe(probed)?;

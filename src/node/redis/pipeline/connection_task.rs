@@ -118,7 +118,7 @@ impl ConnectionTask {
                     } else {
                         Backoff::RECONNECT
                     };
-                    let wait = pauses.wait(failures, rand::random());
+                    let wait = pauses.wait(failures, fastrand::u32(..));
                     self.pause(wait).await;
                     error
                 }

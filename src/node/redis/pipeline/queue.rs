@@ -129,6 +129,10 @@ impl Queue {
         }
     }
 
+    pub(crate) fn has_extends(&self) -> bool {
+        !self.extends.is_empty()
+    }
+
     /// Returns the number of queued acquires.
     pub(crate) fn acquires(&self) -> usize {
         self.acquires_by_token.len()

@@ -255,6 +255,7 @@ impl Pipeline {
             let ConnectionState::Up(writer) = connection else {
                 break;
             };
+            writer.are_extends_due &= queue.has_extends();
             if !queue.is_empty() {
                 without_blocking(|| {
                     writer.fill(queue, &mut answers, &self.meter.batch, &self.evictions)
@@ -263,7 +264,7 @@ impl Pipeline {
                     self.attention.notify_one();
                 }
             }
-            if writer.start_heartbeat() {
+            if writer.start_heartbeat(queue.has_extends()) {
                 self.attention.notify_one();
             }
             let Some(socket) = writer.socket_for_output() else {
@@ -462,10 +463,11 @@ impl Pipeline {
     /// Handles the heartbeat timer. Its lateness measures a stall of this process, which must not
     /// count as server latency.
     pub(crate) fn on_heartbeat(&self) {
-        if let Some(writer) = self.state.lock().writer() {
+        let mut state = self.state.lock();
+        if let Some(writer) = state.writer() {
             self.stop_heartbeat(writer, clock::now());
-            writer.start_heartbeat();
         }
+        self.send_queued(state);
     }
 
     fn stop_heartbeat(&self, writer: &mut Writer, now: Instant) {

@@ -91,6 +91,8 @@ pub(crate) struct Writer {
     in_flight: InFlight,
     /// When the next heartbeat is due. See [`HEARTBEAT_INTERVAL`].
     pub(crate) heartbeat: Option<Instant>,
+    /// Whether the queued extends have waited for a heartbeat. They are then sent whatever is in flight (X14).
+    pub(crate) are_extends_due: bool,
     /// The moving average of batch sizes.
     usual_size: f32,
     /// The node's task has been asked to send the queued requests.
@@ -141,6 +143,7 @@ impl Writer {
             window,
             in_flight: InFlight::default(),
             heartbeat: None,
+            are_extends_due: false,
             usual_size: 0.0,
             is_gathering: false,
             flush: Flush::default(),
@@ -168,14 +171,22 @@ impl Writer {
         sizes: &HistogramHandle,
         evictions: &Evictions,
     ) {
-        while self.turn == WriteTurn::Free && self.may_send(queue.len()) {
+        while self.turn == WriteTurn::Free {
+            self.are_extends_due &= queue.has_extends();
+            let acquires = if self.may_send(queue.len()) {
+                self.window.acquires()
+            } else if self.are_extends_due {
+                0
+            } else {
+                return;
+            };
             let now = clock::now();
             if queue.len() > MAX_BATCH {
                 self.shed_load(queue, now, answers);
             }
             let mut batch = gather(
                 queue,
-                self.window.acquires(),
+                acquires,
                 self.capabilities,
                 self.served,
                 &self.in_flight,
@@ -325,11 +336,12 @@ impl Writer {
         }
     }
 
-    /// Starts the heartbeat if the connection is busy, and returns true if it did. A single caller
+    /// Starts the heartbeat if the connection is busy or `has_extends` that wait, and returns true if it did. A single caller
     /// needs none, and would pay for the wake-ups.
-    pub(crate) fn start_heartbeat(&mut self) -> bool {
+    pub(crate) fn start_heartbeat(&mut self, has_extends: bool) -> bool {
         let batches = self.in_flight.batches();
-        let begins = self.heartbeat.is_none() && (batches > 1 || !self.window.has_room(batches));
+        let is_busy = batches > 1 || !self.window.has_room(batches);
+        let begins = self.heartbeat.is_none() && (is_busy || has_extends);
         if begins {
             self.heartbeat = Some(clock::now() + HEARTBEAT_INTERVAL);
         }
@@ -341,6 +353,7 @@ impl Writer {
     pub(crate) fn stop_heartbeat(&mut self, now: Instant) -> Option<Instant> {
         let due = self.heartbeat.take_if(|due| *due <= now)?;
         self.in_flight.discount_stall(due, now);
+        self.are_extends_due = true;
         Some(due)
     }
 

@@ -178,7 +178,7 @@ impl Hints {
             }
             let bound = Backoff::CONTENTION;
             let apart = bound.wait(last_read.futile_reads, u32::MAX) / 2
-                + bound.wait(last_read.futile_reads, rand::random()) / 2;
+                + bound.wait(last_read.futile_reads, fastrand::u32(..)) / 2;
             self.due
                 .insert(((last_read.at + apart).max(now), self.numbers), key.clone());
             self.numbers += 1;

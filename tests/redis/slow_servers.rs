@@ -1,0 +1,111 @@
+//! A server that is slow or full costs no lease, and a call that may wait also waits for its reply (X14).
+
+use std::time::Duration;
+
+use ringlock::{Init, Router};
+use ringlock_test_support::fake::{Answers, FakeServer};
+use ringlock_test_support::{Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, until_ok};
+use tokio::time::{sleep, timeout};
+
+/// More than the default node timeout, and less than a connection may be silent.
+const STALL: Duration = Duration::from_millis(1_600);
+
+/// Runs `call` while the servers stand still for a [`STALL`]. Returns its output, and whether it waited for them.
+async fn during_a_stall<T>(cluster: &Cluster, call: impl Future<Output = T>) -> (T, bool) {
+    let mut call = std::pin::pin!(call);
+    servers(cluster).for_each(RedisServer::freeze);
+    let early = timeout(STALL, &mut call).await;
+    servers(cluster).for_each(RedisServer::thaw);
+    match early {
+        Ok(output) => (output, false),
+        Err(_) => (call.await, true),
+    }
+}
+
+fn servers(cluster: &Cluster) -> impl Iterator<Item = &RedisServer> {
+    cluster.nodes.iter().map(|node| match node {
+        TestNode::Redis(server) => server,
+        _ => unreachable!("the arm has servers only"),
+    })
+}
+
+async fn waits_for_slow_replies(replicas: usize) {
+    let cluster = Cluster::start(Arm::Redis, replicas);
+    let router = cluster.router(replicas).await;
+    let call = router.acquire(KEY).wait(TEST_TIMEOUT).into_future();
+    let (guard, has_waited) = during_a_stall(&cluster, call).await;
+    let guard = guard.unwrap();
+    assert!(has_waited);
+    assert_eq!(router.stats().attempts, 1);
+
+    let (extended, has_waited) = during_a_stall(&cluster, guard.extend()).await;
+    assert!(extended.is_ok() && has_waited, "{extended:?}");
+
+    let call = router.try_acquire("other").into_future();
+    let (tried, has_waited) = during_a_stall(&cluster, call).await;
+    assert!(tried.unwrap_err().is_transient() && !has_waited);
+}
+
+#[tokio::test]
+async fn only_a_call_that_may_not_wait_gives_up_on_a_slow_reply() {
+    tokio::join!(waits_for_slow_replies(1), waits_for_slow_replies(3));
+}
+
+/// The attempt has entries that a rival may need, and its next one can do better.
+#[tokio::test]
+async fn a_contended_attempt_does_not_wait_for_a_silent_node() {
+    let cluster = Cluster::start(Arm::Redis, 3);
+    let router = cluster.router(3).await;
+    let servers: Vec<_> = servers(&cluster).collect();
+    let mut rival = servers[0].client();
+    redis::cmd("SET")
+        .arg(KEY)
+        .arg("rival")
+        .exec(&mut rival)
+        .unwrap();
+    servers[1].freeze();
+    let call = router.acquire(KEY).wait(TEST_TIMEOUT).into_future();
+    let leaves = async {
+        sleep(STALL / 4).await;
+        redis::cmd("DEL").arg(KEY).exec(&mut rival).unwrap();
+    };
+    // The silent node's connection would be closed after three seconds.
+    let (guard, ()) = tokio::join!(timeout(STALL * 7 / 4, call), leaves);
+    servers[1].thaw();
+    drop(guard.unwrap().unwrap());
+}
+
+#[tokio::test]
+async fn a_server_that_refuses_to_load_scripts_when_full_still_renews() {
+    let server = RedisServer::start();
+    let relay = FakeServer::before(&server).await;
+    let builder = Router::builder().init(Init::Now).node("a", relay.url());
+    let router = builder.connect().await.unwrap();
+    let guard = router.acquire(KEY).await.unwrap();
+    let loads = server.call_count("script|load");
+    relay.lie(|reply| match reply.strip_prefix(b"$40\r\n") {
+        Some(_digest) => b"-OOM command not allowed when used memory > 'maxmemory'.\r\n".into(),
+        None => reply,
+    });
+    relay.lead_to(&server, false);
+    until_ok(TEST_TIMEOUT, async || {
+        guard.extend().await.map_err(|error| error.to_string())?;
+        let has_reconnected = server.call_count("script|load") > loads;
+        has_reconnected
+            .then_some(())
+            .ok_or("the old connection".to_owned())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_silent_server_is_not_said_to_hide_its_identity() {
+    let silent = FakeServer::answering(Answers::Nothing).await;
+    let builder = Router::builder().node("a", silent.url());
+    let builder = builder.configure(|config| config.router.connect_timeout = STALL / 4);
+    let error = builder.connect().await.unwrap_err().to_string();
+    assert!(
+        error.contains("does not answer") && !error.contains("identi"),
+        "{error}"
+    );
+}
