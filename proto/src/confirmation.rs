@@ -13,6 +13,7 @@ use std::time::Duration;
 use ringlock_ring::NodeIndex;
 
 use crate::membership::configuration::view::View;
+use crate::membership::servers::proof::confirmation;
 use crate::quorum::Placement;
 use crate::time::Instant;
 
@@ -100,14 +101,11 @@ impl Confirmations {
     /// Returns the confirmation time for an operation that started at `t0`. A cached time is used
     /// if it satisfies G6, because a later one would not change the outcome.
     ///
-    /// A single node confirms the view by its reply to the operation, so only its proof matters. That must
-    /// leave room for a lease (Y2).
+    /// A single node confirms the view by its reply to the operation, so only its proof matters (Y2).
     #[inline]
     pub fn for_operation(&self, view: &View, t0: Instant) -> Instant {
         if view.len() == 1 {
-            let proof = self.proven_at(NodeIndex::new(0));
-            let has_room = proof == Instant::MAX || t0 < proof + view.max_ttl() / 2;
-            return if has_room { proof } else { Instant::default() };
+            return confirmation(view, self.proven_at(NodeIndex::new(0)));
         }
         self.confirmed_at(view, t0 - view.view_lease() + Duration::from_nanos(1))
     }

@@ -20,6 +20,7 @@ pub(super) struct Restarts {
     deadline: Instant,
     views: u32,
     has_reconnected: bool,
+    has_awaited_proofs: bool,
     splits: SplitVotes,
     /// The contention error of the split vote that the latest attempt has repeated.
     split_error: Option<Error>,
@@ -32,6 +33,7 @@ impl Restarts {
             deadline,
             views: 0,
             has_reconnected: false,
+            has_awaited_proofs: false,
             splits: SplitVotes::default(),
             split_error: None,
         }
@@ -85,6 +87,15 @@ impl Restarts {
             }
             // G13: a server closes idle connections, which a frozen process notices only now.
             if failed.is_disconnected && !std::mem::replace(&mut self.has_reconnected, true) {
+                return Ok(true);
+            }
+            // Y3: its proofs are as old as the freeze, too.
+            if matches!(failed.error, Error::Unconfirmed { .. })
+                && !std::mem::replace(&mut self.has_awaited_proofs, true)
+                && (failed.view_nodes)
+                    .await_proofs(failed.began, self.deadline)
+                    .await
+            {
                 return Ok(true);
             }
         }

@@ -23,11 +23,13 @@ pub(crate) trait TimerThread: Send + Sync {
     fn runtime(&self) -> Option<&Handle>;
 }
 
+type SharedThread = Arc<dyn TimerThread>;
+
 /// Not a mutex, which a fork could leave locked.
 static THREADS: ArcSwapOption<Vec<Weak<dyn TimerThread>>> = ArcSwapOption::const_empty();
 
 /// Returns one of ringlock's threads, and starts it if necessary. Set with the first router.
-pub(crate) static START_THREAD: OnceLock<fn() -> Option<Arc<dyn TimerThread>>> = OnceLock::new();
+pub(crate) static START_THREAD: OnceLock<fn() -> Option<SharedThread>> = OnceLock::new();
 
 /// Sets the threads that may drive timers.
 pub(crate) fn set_threads(threads: Vec<Weak<dyn TimerThread>>) {
@@ -35,7 +37,7 @@ pub(crate) fn set_threads(threads: Vec<Weak<dyn TimerThread>>) {
 }
 
 /// Returns the running thread with the fewest users.
-fn find_thread() -> Option<Arc<dyn TimerThread>> {
+fn find_thread() -> Option<SharedThread> {
     let threads = THREADS.load();
     let running = threads.as_ref()?.iter().filter_map(Weak::upgrade);
     running.min_by_key(Arc::strong_count)

@@ -20,6 +20,7 @@ use crate::proto::lease_record::position::ViewHandle;
 use crate::proto::membership::additions::Additions;
 use crate::proto::membership::failover::{Move, may_fail_over};
 use crate::proto::membership::member_check::ExpectedMember;
+use crate::proto::membership::proof::Doubt;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::{
     Answer, FenceCounterId, NodeError, NodeErrorKind, Reply, Request, ViewId,
@@ -199,6 +200,29 @@ impl ViewNodes {
         let is_outdated = refusals.iter().any(|it| self.may_be_outdated(it));
         let is_disconnected = refusals.iter().any(|(_, it)| it.is_disconnect());
         Ok(is_outdated && self.catch_up(deadline).await? || is_disconnected)
+    }
+
+    /// Waits until `deadline` for the checks of the servers that have answered since `began` with an old proof. Returns
+    /// true if a server that needs proofs has a recent one.
+    pub(crate) async fn await_proofs(&self, began: Instant, deadline: Instant) -> bool {
+        const POLL_INTERVAL: Duration = Duration::from_millis(2);
+        let answered =
+            (self.view.indices()).filter(|&it| self.confirmations.is_seen_since(it, began));
+        let mut nodes: Vec<_> = answered.map(|it| &self.handle(it).node).collect();
+        let is_recent = |it: &&Arc<dyn Node>| began < it.proven_at(began) + self.view.view_lease();
+        loop {
+            nodes.retain(|it| {
+                it.proven_at(began) != Instant::MAX
+                    && it.doubt().is_none_or(|it| it == Doubt::ReplicaReturned)
+            });
+            if nodes.is_empty() {
+                return false;
+            }
+            clock::sleep_until(clock::now() + POLL_INTERVAL).await;
+            if nodes.iter().all(is_recent) || clock::now() >= deadline {
+                return nodes.iter().any(is_recent);
+            }
+        }
     }
 
     /// Returns how long a refresh of the cluster state may take: a poll, and the fetch of a document.

@@ -200,6 +200,31 @@ impl NodeRegistry {
         Ok(try_join_all(checks).await?.contains(&true))
     }
 
+    /// Refuses `seeds` of which none serves, if one is a copy of a member that still runs (C19).
+    #[cfg(feature = "redis")]
+    pub(crate) async fn check_for_copies(
+        &self,
+        view: &View,
+        seeds: &ClusterSnapshot,
+    ) -> Result<(), ConfigError> {
+        if seeds.answers().any(|(_, it)| it.served().is_some()) {
+            return Ok(());
+        }
+        let config = &self.contents.lock().config.clone();
+        let check = async |(seed, status): (&NodeHandle, _)| {
+            let server = config
+                .named(&seed.name)
+                .map(|it| crate::node::redis::inspect::Server::from_config(config, it));
+            match server {
+                Some(Ok(Some(server))) => server.check_is_no_copy(config, view, status).await,
+                _ => Ok(()),
+            }
+        };
+        try_join_all(seeds.answers().map(check).collect::<Vec<_>>())
+            .await
+            .map(drop)
+    }
+
     /// Returns true if the alias of the node `name` and the view's address have led to one server.
     pub(crate) fn has_two_routes(&self, name: &str) -> bool {
         let contents = self.contents.lock();

@@ -150,13 +150,25 @@ fn parse(values: impl IntoIterator<Item = (String, Value)>) -> Result<RouterConf
     serde_json::from_value(section).map_err(|error| error.to_string())
 }
 
-/// Returns the setting that a parameter was probably meant to be.
+/// Returns what to do instead, if a parameter was probably meant to be a setting.
 #[cfg(feature = "redis")]
-pub(super) fn setting_like(name: &str, value: &str) -> Option<&'static str> {
-    let name = name.rsplit(';').next()?;
+pub(super) fn advice_for_setting(name: &str, value: &str) -> Option<String> {
+    const NOT_IN_URLS: [&str; 4] = ["namespace", "label", "on_mismatch", "max_local_handoffs"];
     let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
-    let mut own = SETTINGS.into_iter().filter(|it| !is_foreign(it, value));
-    own.find(|it| plain(it) == plain(name))
+    let name = plain(name.rsplit(';').next()?);
+    let is_meant = |it: &&str| {
+        let typos = strsim::damerau_levenshtein(&plain(it), &name);
+        typos <= 1 + usize::from(it.len() > 10) && !is_foreign(it, value)
+    };
+    if let Some(setting) = NOT_IN_URLS.into_iter().find(is_meant) {
+        return Some(format!(
+            "set {setting} in a file or with the builder, because a URL cannot carry it"
+        ));
+    }
+    let setting = SETTINGS.into_iter().find(is_meant)?;
+    Some(format!(
+        "in a list of URLs, write {setting}, and with a file or the builder, set it there"
+    ))
 }
 
 /// Returns `topology` with the value that `source` has for the URL setting `name`, if a cluster stores it.
@@ -293,7 +305,7 @@ mod tests {
 
     #[test]
     fn the_parameters_of_other_clients_are_left_alone() {
-        let url = "redis://a?namespace=app&connect_timeout=0.5&ttl=300&pool_size=4";
+        let url = "redis://a?client_name=app&connect_timeout=0.5&ttl=300&pool_size=4";
         let config = url.into_config().unwrap();
         assert_eq!(config.router, RouterConfig::default());
         assert_eq!(config.nodes[0].url, url);

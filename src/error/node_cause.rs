@@ -126,18 +126,18 @@ impl fmt::Display for Cause {
                 "serves another view, {view}: try again, and restart this process if that persists"
             ),
             Self::NoView => f.write_str(
-                "serves no view: it is sealed, is new, or has lost data; `ringlock status` shows what it waits for",
+                "serves no view: it is sealed, is new, or may have lost locks; `ringlock status` shows what it waits for",
             ),
             Self::Sealed => {
                 f.write_str("is sealed for a planned restart, and serves again after it")
             }
             Self::Quarantined { remaining } if remaining.is_zero() => {
-                f.write_str("lost its data and is about to be readmitted")
+                f.write_str("may have lost locks and is about to be readmitted")
             }
             Self::KeptOut(why) => why.fmt(f),
             Self::Quarantined { remaining } => write!(
                 f,
-                "lost its data and will be readmitted in {:?}",
+                "may have lost locks and will be readmitted in {:?}",
                 whole_millis(*remaining)
             ),
             Self::Failed(error) => error.fmt(f),
@@ -199,21 +199,21 @@ impl fmt::Display for KeptOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooFewAnswer => f.write_str(
-                "lost its data, and will be readmitted when most nodes of the cluster answer",
+                "may have lost locks, and will be readmitted when most nodes of the cluster answer",
             ),
             Self::StartsAnew { remaining: None } => f.write_str(
-                "servers have restarted or lost data: the cluster is being bootstrapped",
+                "servers have restarted or may have lost locks: the cluster is being bootstrapped",
             ),
             Self::StartsAnew {
                 remaining: Some(span),
             } => write!(
                 f,
-                "servers have restarted or lost data: the cluster will be bootstrapped in {:?}",
+                "servers have restarted or may have lost locks: the cluster will be bootstrapped in {:?}",
                 whole_millis(*span)
             ),
             Self::Awaits { nodes } => write!(
                 f,
-                "servers have restarted or lost data: the cluster will be bootstrapped when {} can be reached too; if that never happens, see `ringlock force`",
+                "servers have restarted or may have lost locks: the cluster will be bootstrapped when {} can be reached too; if that never happens, see `ringlock force`",
                 nodes.join(", ")
             ),
             Self::Refused { node, error } => write!(
@@ -221,7 +221,10 @@ impl fmt::Display for KeptOut {
                 "cannot serve, because the server of node {node} refuses ringlock's writes: {error}"
             ),
             Self::NeedsForce { reason } => {
-                write!(f, "servers have restarted or lost data, and {reason}")
+                write!(
+                    f,
+                    "servers have restarted or may have lost locks, and {reason}"
+                )
             }
         }
     }

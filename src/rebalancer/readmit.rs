@@ -8,10 +8,12 @@ use crate::clock;
 use crate::cluster::control::snapshot::ClusterSnapshot;
 use crate::cluster::control::timers;
 use crate::proto::membership::failover::forget_failures;
+use crate::proto::membership::identity::follows_failovers;
 use crate::proto::membership::placeholder::excluded_at;
 use crate::proto::membership::proof::Resolution;
 use crate::proto::membership::transition::Goal;
 use crate::proto::membership::view::View;
+use crate::proto::time::Instant;
 use crate::rebalancer::executor::{Executor, POLL_INTERVAL};
 
 impl Rebalancer {
@@ -24,7 +26,7 @@ impl Rebalancer {
     /// timeout to return. `progress` reports the remaining time. With automatic failover, the call also
     /// waits until the keys of those members are back.
     ///
-    /// A node that is named in `nodes` also gives up a [silent replica](crate::guide::deployment#replica-promotion).
+    /// A node that is named in `nodes` also gives up a [replica that is silent or gone](crate::guide::deployment#replica-promotion).
     /// Name it only if no other server has become its primary.
     ///
     /// In quorum mode, the call waits another `max_ttl` if a member is readmitted during the call,
@@ -52,14 +54,18 @@ impl Rebalancer {
             return Err(RebalanceError::UnknownNode { name: name.clone() });
         }
         // Y8: naming a node is the operator's word that its silent replica was not promoted.
-        let named = view_nodes.handles().iter();
-        for handle in named.filter(|it| nodes.contains(&*it.name) && it.node.doubt().is_some()) {
-            if handle
-                .node
-                .resolve_silence(Resolution::Dismissed)
-                .await
-                .is_err()
-            {
+        let named = view_nodes
+            .handles()
+            .iter()
+            .filter(|it| nodes.contains(&*it.name));
+        for handle in named.filter(|it| it.node.proven_at(clock::now()) != Instant::MAX) {
+            let has_doubt = handle.node.doubt().is_some();
+            let is_located = follows_failovers(&handle.node.address());
+            let dismissed = Resolution::Dismissed {
+                has_doubt,
+                is_located,
+            };
+            if handle.node.resolve_silence(dismissed).await.is_err() && has_doubt {
                 let nodes = vec![(handle.name.to_string(), Obstacle::Silent)];
                 return Err(RebalanceError::Blocked { nodes });
             }

@@ -159,7 +159,7 @@ pub(crate) fn unproven(node: &str, reason: &str) {
 /// A node's server is the primary again, after another one may have been.
 #[cfg(feature = "redis")]
 pub(crate) fn primary_returned(address: &str) {
-    emit!(WARN, NODE, event = "primary_returned", address = %Plain(address), "another server may have been the primary for a while: the node's data is treated as lost");
+    emit!(WARN, NODE, event = "primary_returned", address = %Plain(address), "another server may have been the primary for a while: the node waits until that server's locks have expired");
 }
 
 /// A server's wall clock was stepped forward.
@@ -205,7 +205,7 @@ pub(crate) fn behind(node: &str, view: ViewId) {
 
 /// A node lost its data and is excluded.
 pub(crate) fn quarantined(node: &str) {
-    emit!(WARN, NODE, event = "quarantined", node = %Plain(node), "the node lost its data: it is quarantined until every lock that was on it has expired");
+    emit!(WARN, NODE, event = "quarantined", node = %Plain(node), "the node may have lost locks: it is quarantined until every lock that was on it has expired");
 }
 
 /// A node is back that was sealed before its server restarted.
@@ -226,7 +226,7 @@ pub(crate) fn unwatched(node: &str, wait: Duration) {
 /// A node that lost its data grants nothing for that long. The event is that of the router
 /// that has quarantined it.
 pub(crate) fn kept_out(node: &str, wait: Duration) {
-    notice!(wait: wait, "node {node} lost its data: it grants nothing for up to {:?}, until all earlier locks have expired", whole_millis(wait));
+    notice!(wait: wait, "node {node} may have lost locks: it grants nothing for up to {:?}, until all earlier locks have expired", whole_millis(wait));
 }
 
 /// A failover has begun, and will end after `wait`. The event is `failover_started`.
@@ -236,7 +236,7 @@ pub(crate) fn failover_awaited(node: &str, wait: Duration) {
 
 /// A view excludes nodes whose servers lost their data or were replaced.
 pub(crate) fn excluded(view: ViewId) {
-    emit!(INFO, NODE, event = "excluded", %view, "nodes that lost their data are excluded: their previous servers can no longer grant locks");
+    emit!(INFO, NODE, event = "excluded", %view, "nodes that may have lost locks are excluded: their previous servers can no longer grant locks");
 }
 
 /// The configured address of a node leads to a server that is not that node.
@@ -261,7 +261,7 @@ pub(crate) fn address_returned(node: &str) {
 
 /// Nodes are readmitted.
 pub(crate) fn readmitted(view: ViewId) {
-    emit!(INFO, NODE, event = "readmitted", %view, "nodes that lost their data are readmitted");
+    emit!(INFO, NODE, event = "readmitted", %view, "nodes that may have lost locks are readmitted");
 }
 
 /// The counts of an epoch were running out.
@@ -355,7 +355,8 @@ pub(crate) fn first_start_failed(error: &Error) {
 
 /// Half or more of the nodes lost their data, and all answer. A wait gets a notice of its own.
 pub(crate) fn majority_lost(view: ViewId, waits: bool) {
-    const LOST: &str = "servers have restarted or lost data: the cluster is bootstrapped again";
+    const LOST: &str =
+        "servers have restarted or may have lost locks: the cluster is bootstrapped again";
     let when = if waits {
         "once all earlier locks have expired"
     } else {

@@ -8,3 +8,4 @@ mod redis_cluster;
 mod restarts;
 mod rolling_restarts;
 mod sealed;
+mod systemd;

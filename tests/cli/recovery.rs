@@ -1,6 +1,7 @@
 //! Servers that lose data, refuse requests or return with an old state, and the commands that help.
 
 mod application_data;
+mod copies;
 mod dead_shards;
 mod failed_bootstraps;
 mod force;
@@ -14,6 +15,7 @@ mod raise_fences;
 mod readmit;
 pub(crate) mod refusing_servers;
 mod reused_servers;
+mod risks;
 mod server_identity;
 mod short_jobs;
 mod snapshots;

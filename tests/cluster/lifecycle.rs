@@ -306,7 +306,7 @@ async fn one_of_five_that_lost_its_data_grants_nothing() {
         let error = refused_by(&router, &key, &name(lost)).await;
         let text = format!("{error:#}");
         assert!(!error.is_contention(), "{arm:?}: {text}");
-        let is_explained = text.contains("lost its data") || text.contains("has lost data");
+        let is_explained = text.contains("may have lost locks");
         assert!(is_explained, "{text}");
         // Waiting does not help, and the error does not become contention.
         let waited = router.acquire(&key).wait(ms(50)).await.unwrap_err();
@@ -643,7 +643,12 @@ async fn a_server_that_restarted_with_its_data_is_trusted_on_operator_override()
             let other = connect_to(&server, true).await;
             assert!(other.try_acquire(KEY).await.unwrap_err().is_contention());
         } else {
-            fails_with(&router, "other", &["servers have restarted or lost data"]).await;
+            fails_with(
+                &router,
+                "other",
+                &["servers have restarted or may have lost locks"],
+            )
+            .await;
         }
     }
 }

@@ -1,6 +1,7 @@
 //! A primary behind a plain address, whose replica's link can fall silent (Y1 to Y8).
 
 mod healthy;
+mod routine;
 
 use std::time::Duration;
 

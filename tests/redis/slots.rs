@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use ringlock::{Guard, Init, Permits, Released, Router, RouterBuilder};
 use ringlock_proto::membership::view::View;
 use ringlock_test_support::edition::Edition;
+use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{RedisCluster, TEST_TIMEOUT, eventually, is_fence_of, ms, until_ok};
 use tokio::runtime::Handle;
 
@@ -280,4 +281,24 @@ async fn silent_replicas_everywhere_stop_a_node_until_its_own_returns_or_is_give
     let rebalancer = router.rebalancer();
     rebalancer.readmit([tags[0].clone()], |_| ()).await.unwrap();
     drop(granted(&router, "given-up").await);
+}
+
+/// Like a host name or a published port, the proxy is not the address that the server announces.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_is_the_same_at_any_address() {
+    let cluster = RedisCluster::start(Edition::System);
+    let tag = cluster.tags(0).next().unwrap();
+    let proxy = Proxy::tcp(&format!("127.0.0.1:{}", cluster.port(0)), Mode::Pass).unwrap();
+    let url = format!("redis+cluster://{}?tag={tag}", proxy.address());
+    for _job in 0..3 {
+        let builder = Router::builder().init(Init::Now).node("a", &url);
+        let router = builder.connect().await.unwrap();
+        router
+            .try_acquire("key")
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
+    }
 }

@@ -799,7 +799,7 @@ async fn a_server_that_comes_back_empty_grants_nothing() {
             let is_named = reported.contains(&format!("{lost}: "));
             assert!(
                 is_named
-                    && ["lost its data", "has lost data"]
+                    && ["may have lost locks"]
                         .iter()
                         .any(|it| reported.contains(it)),
                 "{arm:?}: {reported}"

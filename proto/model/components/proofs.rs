@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use ringlock_proto::membership::proof::{
-    Authority, Doubt, Prover, Record, Replica, Replication, Resolution, SentinelReply,
-    SentinelVotes, Step, Times, Update, lease_limit,
+    Authority, Doubt, LinkLimits, Prover, Record, Replica, Replication, Resolution, SentinelReply,
+    SentinelVotes, Step, Times, Update, confirmation, lease_limit,
 };
 use ringlock_proto::membership::view::View;
 use ringlock_proto::time::Instant;
@@ -49,6 +49,12 @@ pub(crate) enum Mutant {
     EpochIgnored,
     /// The end of a long silence is no data loss.
     ReturnsWithoutWait,
+    /// A link that has ended is taken as closed by the replica, as long as the default timeout has not passed.
+    TimeoutAssumed,
+    /// Likewise, however much the primary had to buffer for it.
+    BufferIgnored,
+    /// A single node's proof lasts as long when its address has moved as when its replica is silent.
+    NoLapse,
 }
 
 /// What happens to the far replica's link at [`FAULT_AT`].
@@ -62,8 +68,10 @@ enum Fault {
     Close,
     /// The replica has attached only just before, and closes its link.
     Visit,
-    /// The replica stalls for six seconds.
+    /// The replica stalls for [`HARMLESS`] seconds.
     Stall,
+    /// The replica stalls for that long, and then reattaches.
+    Restart,
     /// The link stays healthy, but the sentinels or new connections fail.
     NoAuthority,
 }
@@ -89,14 +97,20 @@ pub(crate) struct Scenario {
     failbacks: &'static [u32],
     /// How long after the promotion the near side's address follows.
     address_delay: u32,
+    /// When the far replica's link is closed, by its exit or by the end of a partition.
+    closes_at: u32,
+    /// The primary drops a silent replica after this long, or after this many checks have written to the stream.
+    drops_after: (u32, u64),
 }
 
 const NEVER: u32 = 1_000;
 const FAULT_AT: u32 = 10;
 const HORIZON: u32 = 130;
 
-/// A primary drops a silent replica after this long.
-const REPLICATION_TIMEOUT: u32 = 60;
+/// The longest silence that must cost nothing.
+const HARMLESS: u32 = 20;
+
+const DEFAULT_LIMITS: (u32, u64) = (60, u64::MAX);
 
 /// The steps of the simulation per second.
 const STEPS: u32 = 10;
@@ -112,6 +126,8 @@ pub(crate) const SENTINEL_PARTITION: Scenario = Scenario {
     is_unwatched: false,
     failbacks: &[NEVER],
     address_delay: NEVER,
+    closes_at: NEVER,
+    drops_after: DEFAULT_LIMITS,
 };
 pub(crate) const SECOND_REPLICA: Scenario = Scenario {
     replicas: 2,
@@ -172,6 +188,34 @@ pub(crate) const UNSEEN_REPLICA: Scenario = Scenario {
     ..ADDRESS_MOVES
 };
 
+/// The end of the partition resets the link, and the address follows a little later.
+pub(crate) const LONG_PARTITION_HEALS: Scenario = Scenario {
+    promotions: &[13, 15],
+    restarts: &[NEVER, 12, 20, 42],
+    closes_at: 40,
+    ..ADDRESS_PARTITION
+};
+/// Nothing tells this from a replica's last snapshot, so the address must follow the promotion in time (D14).
+pub(crate) const SHORT_PARTITION_HEALS: Scenario = Scenario {
+    restarts: &[NEVER],
+    closes_at: 22,
+    address_delay: 15,
+    ..LONG_PARTITION_HEALS
+};
+pub(crate) const SHORT_TIMEOUT: Scenario = Scenario {
+    restarts: &[NEVER, 20, 50],
+    drops_after: (12, u64::MAX),
+    ..ADDRESS_PARTITION
+};
+pub(crate) const VERY_SHORT_TIMEOUT: Scenario = Scenario {
+    drops_after: (7, u64::MAX),
+    ..SHORT_TIMEOUT
+};
+pub(crate) const FULL_BUFFER: Scenario = Scenario {
+    drops_after: (60, 40),
+    ..SHORT_TIMEOUT
+};
+
 fn at(step: u32) -> Instant {
     Instant::default() + Duration::from_secs(1_000) + step * Duration::from_secs(1) / STEPS
 }
@@ -219,7 +263,7 @@ impl Run {
     fn replicate(&mut self) {
         let (now, fault, has_fault) = (self.now, self.scenario.fault, self.has_fault());
         let is_silent = match fault {
-            Fault::Stall => has_fault && now < (FAULT_AT + 6) * STEPS,
+            Fault::Stall | Fault::Restart => has_fault && now < (FAULT_AT + HARMLESS) * STEPS,
             _ => has_fault && fault != Fault::NoAuthority,
         };
         for link in &mut self.links {
@@ -229,11 +273,17 @@ impl Run {
                 link.heard_at = now;
             }
         }
-        let is_closed =
-            has_fault && matches!(fault, Fault::Close | Fault::Visit) || now == self.failback;
-        let is_gone = |it: &Link| is_closed || now > it.heard_at + REPLICATION_TIMEOUT * STEPS;
+        let is_back =
+            now == self.failback || fault == Fault::Restart && now == (FAULT_AT + HARMLESS) * STEPS;
+        let is_closed = has_fault && matches!(fault, Fault::Close | Fault::Visit)
+            || is_back
+            || now == self.scenario.closes_at * STEPS;
+        let ((timeout, buffer), offset) = (self.scenario.drops_after, self.offset);
+        let is_gone = |it: &Link| {
+            is_closed || now > it.heard_at + timeout * STEPS || offset - it.offset > buffer
+        };
         self.links.retain(|it| !(it.is_far && is_gone(it)));
-        if now == self.failback {
+        if is_back {
             self.attach(true);
         }
     }
@@ -282,7 +332,9 @@ impl Run {
     }
 
     fn authority(&self) -> Authority {
-        let has_followed = self.now >= self.promotion + self.scenario.address_delay * STEPS;
+        let after_healing = (self.scenario.closes_at + 5) * STEPS;
+        let has_followed = self.now >= self.promotion + self.scenario.address_delay * STEPS
+            || self.now >= after_healing.max(self.promotion);
         match (
             self.scenario.fault == Fault::NoAuthority && self.has_fault(),
             self.scenario.sentinels.1,
@@ -309,7 +361,24 @@ impl Run {
                 lag: lag * u64::from(!self.is(Mutant::SilenceIgnored)),
             }
         };
+        let (timeout, buffer) = self.scenario.drops_after;
+        let limits = LinkLimits {
+            time: Duration::from_secs(
+                if self.is(Mutant::TimeoutAssumed) {
+                    DEFAULT_LIMITS.0
+                } else {
+                    timeout
+                }
+                .into(),
+            ),
+            bytes: if self.is(Mutant::BufferIgnored) {
+                DEFAULT_LIMITS.1
+            } else {
+                buffer
+            },
+        };
         let mut seen = Replication {
+            limits: Some(limits),
             asked_at: at(self.now),
             server_time: (self.now * 1_000 / STEPS).into(),
             is_serving: self.is_serving,
@@ -370,6 +439,16 @@ impl Run {
             Some(Mutant::NoProof) => Instant::MAX,
             _ => self.prover.proven_at(),
         };
+        let has_lapsed = now >= self.prover.lapses_at(Times::from_view(&self.view))
+            && !(self.is(Mutant::NoProof) || self.is(Mutant::NoLapse));
+        let proof = confirmation(
+            &self.view,
+            if has_lapsed {
+                Instant::default()
+            } else {
+                proof
+            },
+        );
         // D14: an address that lags needs a shorter TTL.
         let lag = Some(self.scenario.address_delay).filter(|it| *it != NEVER);
         let end = now + (self.view.max_ttl() - lag.map_or(0, |it| it + 9) * Duration::from_secs(1));
@@ -477,6 +556,11 @@ fn no_lease_of_an_old_primary_outlasts_the_quarantine_of_its_successor() {
         ADDRESS_FAILBACK,
         ADDRESS_MOVES,
         UNSEEN_REPLICA,
+        LONG_PARTITION_HEALS,
+        SHORT_PARTITION_HEALS,
+        SHORT_TIMEOUT,
+        VERY_SHORT_TIMEOUT,
+        FULL_BUFFER,
     ] {
         assert!(is_safe(scenario, None), "{scenario:?}");
     }
@@ -484,19 +568,31 @@ fn no_lease_of_an_old_primary_outlasts_the_quarantine_of_its_successor() {
 
 #[test]
 fn a_primary_that_is_not_replaced_goes_on_granting() {
-    let faults = [Fault::Close, Fault::Stall, Fault::NoAuthority];
-    let silent_beside_majority = (Fault::Partition, (2, 3));
+    let faults = [
+        Fault::Close,
+        Fault::Stall,
+        Fault::Restart,
+        Fault::NoAuthority,
+    ];
+    let silent_beside_majority = (Fault::Partition, (2, 3), NEVER);
+    let last_snapshot = (Fault::Partition, (0, 0), FAULT_AT + HARMLESS);
     let harmless = faults
         .into_iter()
-        .flat_map(|it| [(it, (0, 0)), (it, (1, 3))]);
-    for (fault, sentinels) in harmless.chain([silent_beside_majority]) {
+        .flat_map(|it| [(it, (0, 0), NEVER), (it, (1, 3), NEVER)]);
+    for (fault, sentinels, closes_at) in harmless.chain([silent_beside_majority, last_snapshot]) {
         for replicas in [1, 2] {
             let scenario = Scenario {
                 fault,
                 sentinels,
                 replicas,
+                closes_at,
                 promotions: &[NEVER],
-                restarts: &[NEVER],
+                // A new process needs an authority, or a healthy replica.
+                restarts: if fault == Fault::NoAuthority {
+                    &[NEVER]
+                } else {
+                    &[NEVER, 15, 25]
+                },
                 ..SENTINEL_PARTITION
             };
             let results = explore(scenario, None);

@@ -19,7 +19,7 @@ const END: u64 = 30;
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Mutant {
     /// A reply after the node timeout does not count.
-    DiscardsSlowReply,
+    DiscardsLateSuccess,
     /// The next renewal is timed from the reply.
     RenewsFromReply,
     /// The lease counts from the reply.
@@ -71,7 +71,7 @@ impl Scenario {
             _ => t0,
         };
         let is_discarded =
-            self.mutant == Some(Mutant::DiscardsSlowReply) && state.now - t0 > NODE_TIMEOUT;
+            self.mutant == Some(Mutant::DiscardsLateSuccess) && state.now - t0 > NODE_TIMEOUT;
         // X4
         if is_kept && state.now < state.valid_until && !is_discarded {
             let (counts_from, renews_from) =
@@ -155,6 +155,6 @@ pub(crate) fn is_caught(mutant: Mutant, mut scenario: Scenario) {
     let checker = scenario.checker().spawn_bfs().join();
     checker.assert_any_discovery(match mutant {
         Mutant::ValidFromReply => SAFE,
-        Mutant::DiscardsSlowReply | Mutant::RenewsFromReply => KEPT,
+        Mutant::DiscardsLateSuccess | Mutant::RenewsFromReply => KEPT,
     });
 }

@@ -279,7 +279,9 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         self.record.granted(grant.fences, until, grant.known);
         let trip = now.saturating_since(self.began).as_micros();
         self.rtt = u32::try_from(trip).unwrap_or(u32::MAX);
-        self.renew_from(self.began, random);
+        let interval = |keep| renewal_interval(keep, ttl, self.began, until);
+        let schedule = |keep| RenewalSchedule::new(interval(keep), self.began, random);
+        self.renewals = self.terms.keep_alive.map(schedule);
     }
 
     fn renew_from(&mut self, now: Instant, random: f64) {
@@ -477,7 +479,8 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
                 };
                 self.record.extended(at, placement, until, now);
                 if let (Some(renewals), Some(keep)) = (&mut self.renewals, self.terms.keep_alive) {
-                    renewals.extended(t0, keep.interval(), at.view().max_ttl(), random);
+                    let interval = renewal_interval(keep, ttl, t0, until);
+                    renewals.extended(t0, interval, at.view().max_ttl(), random);
                 }
             }
             ExtendOutcome::Unchanged { refusals, .. } => {
@@ -552,6 +555,16 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
     pub fn base(&self) -> &Position<V> {
         self.record.base()
     }
+}
+
+/// Returns the interval of a lease that counts from `t0`. It shrinks with a lease that has been cut short (Y2).
+#[inline]
+fn renewal_interval(keep: KeepAlive, ttl: Ttl, t0: Instant, until: Instant) -> Duration {
+    let left = until.saturating_since(t0);
+    if left > 2 * keep.interval() || until >= ttl.valid_until(t0) {
+        return keep.interval();
+    }
+    left / 3
 }
 
 #[cfg(test)]

@@ -117,6 +117,13 @@ impl Report {
         );
     }
 
+    /// Removes the approval of a setting that a later check warns of.
+    pub(crate) fn withdraw_ok(&mut self, check: &str, node: &str) {
+        (self.checks).retain(|it| {
+            (it.check, it.node.as_deref(), it.verdict) != (check, Some(node), CheckStatus::Ok)
+        });
+    }
+
     /// Groups the results by check, in the order in which the checks ran.
     fn by_name(&self) -> Vec<(&'static str, Vec<&Check>)> {
         let mut checks: Vec<(&'static str, Vec<&Check>)> = Vec::new();

@@ -22,7 +22,7 @@ use ringlock::rebalancer::ViewId;
 use ringlock::unstable::node::redis::inspect::{Facts, Inspector, Server};
 use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, OnDataLoss};
 use ringlock_proto::membership::decision::{Document, Observation};
-use ringlock_proto::membership::proof::{Doubt, Times};
+use ringlock_proto::membership::proof::Doubt;
 use ringlock_proto::membership::seal::is_sealed;
 use ringlock_proto::membership::topology::Node as Member;
 use ringlock_proto::membership::view::View;
@@ -166,6 +166,15 @@ impl Cluster {
         if let Some(setting) = snapshot.view.as_ref().map(View::on_data_loss) {
             snapshot.set_on_data_loss(setting);
         }
+        if let (None, Some(view)) = (&snapshot.view, snapshot.stored_view()) {
+            for report in &snapshot.server_reports {
+                if let Ok(seen) = &report.seen {
+                    (report.node.server)
+                        .check_is_no_copy(&self.config, &view, &seen.status)
+                        .await?;
+                }
+            }
+        }
         let unasked = match &snapshot.view {
             None => snapshot.stored_members_elsewhere(),
             Some(view) => snapshot.misaddressed_members(view),
@@ -254,11 +263,12 @@ async fn read_state(mut inspector: Inspector<'_>) -> Result<Inspection<'_>, Node
         _ => Ages::new(),
     };
     let doubt = match (status.served(), &document) {
-        (Some(_), Document::View(view)) => inspector.doubt(&facts, Times::from_view(view)).await?,
+        (Some(_), Document::View(view)) => inspector.doubt(&facts, view).await?,
         _ => None,
     };
     Ok(Inspection {
-        doubt,
+        is_unproven: doubt.as_ref().is_some_and(|it| it.1),
+        doubt: doubt.map(|it| it.0),
         inspector,
         facts,
         status,
@@ -346,6 +356,8 @@ pub(crate) struct Inspection<'a> {
     quarantined_for: Option<Duration>,
     /// Why routers cannot prove that the server is still the primary.
     pub(crate) doubt: Option<Doubt>,
+    /// Whether its last proof has run out too.
+    is_unproven: bool,
     /// Why the server accepts no writes at the moment.
     refusal: Option<NodeError>,
     /// Why the user may not lock a key with the prefix.

@@ -79,7 +79,7 @@ pub(crate) async fn connect_retrying(
     connected.map_err(|error| match error {
         // The error would blame a setting that the user did not choose.
         Error::Uninitialised { .. } if !is_forbidden => {
-            let message = "no node serves a view: the cluster is new, or its servers restarted or lost their data";
+            let message = "no node serves a view: the cluster is new, or its servers restarted or may have lost locks";
             Failure::new(Exit::Failed, message).next(INIT_ADVICE)
         }
         Error::Uninitialised { .. } => {

@@ -109,7 +109,15 @@ impl<'a> Surveyor<'a> {
         match (group, &known.latest) {
             (Group::Seeds, _) => self.snapshots.clear(),
             (Group::SeedsAgain, _) | (_, None) => {}
-            (Group::Members | Group::MembersAgain, Some(view)) => handles = self.members(view)?,
+            (Group::Members | Group::MembersAgain, Some(view)) => {
+                #[cfg(feature = "redis")]
+                if let (Caller::Connecting, Some(seeds)) =
+                    (caller, self.snapshots.get(&Group::Seeds))
+                {
+                    Box::pin(self.registry.check_for_copies(view, seeds)).await?;
+                }
+                handles = self.members(view)?;
+            }
             (Group::NonMembers, Some(view)) => {
                 handles.retain(|it| is_non_member(view, (&it.name, &it.node.address())))
             }

@@ -69,7 +69,7 @@ impl ConnectProgress {
                 "{self}. If it has never granted a lock, `{init_command}` skips the wait. {throwaway_advice}"
             ),
             Self::Waiting { .. } => {
-                format!("servers have restarted or lost data: {self}. {throwaway_advice}")
+                format!("servers have restarted or may have lost locks: {self}. {throwaway_advice}")
             }
             Self::Unreachable { .. } => self.to_string(),
         }

@@ -3,7 +3,7 @@
 use percent_encoding::percent_decode_str;
 
 use crate::config::query::{self, Parameter};
-use crate::config::url_settings::setting_like;
+use crate::config::url_settings::advice_for_setting;
 use crate::proto::redact::SECRET_NAMES;
 
 /// The parameters that every kind of URL can have.
@@ -79,9 +79,9 @@ fn check_ignorable(name: &str, value: &str, is_tls: bool, help: &str) -> Result<
     let has_any = |parts: &[&str]| parts.iter().any(|it| plain.contains(it));
     // The name may be a part of a password that has an `&`.
     let shown = if is_word(name) { name } else { "(…)" };
-    if let Some(setting) = setting_like(name, value) {
+    if let Some(advice) = advice_for_setting(name, value) {
         Err(format!(
-            "has the parameter {name}: remove it if it is for another client; otherwise, in a list of URLs, write {setting}, and with a file or the builder, set it there"
+            "has the parameter {name}: remove it if it is for another client; otherwise, {advice}"
         ))
     } else if has_any(&SECRET_NAMES) || has_any(&USER_NAMES) || plain == "tag" {
         Err(format!("has a login or tag in the wrong place: {help}"))

@@ -33,6 +33,7 @@ use crate::proto::node::message::{
 };
 use crate::proto::node::timer_table::Ages;
 
+mod copies;
 mod doubt;
 mod facts;
 mod pulse;

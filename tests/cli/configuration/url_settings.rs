@@ -41,7 +41,7 @@ fn an_existing_cluster_keeps_its_values_with_a_warning() {
     let (testbed, url) = server();
     testbed.both(&["--nodes", &url, "init", "--now"], 0);
     testbed.set(0, "job", TOKEN, 600_000);
-    let url = format!("{url}?max_ttl=1m&view_lease=1s&namespace=x&pool=4");
+    let url = format!("{url}?max_ttl=1m&view_lease=1s&name=x&pool=4");
     let run = try_job(&testbed, &url);
     assert_eq!(run.code, 6, "{run:?}");
     let (doctor, _) = testbed.both(&["--nodes", &url, "doctor"], 0);
@@ -52,7 +52,7 @@ fn an_existing_cluster_keeps_its_values_with_a_warning() {
             "{run:?} {doctor}"
         );
     }
-    assert!(doctor.contains("parameters: namespace, pool"), "{doctor}");
+    assert!(doctor.contains("parameters: name, pool"), "{doctor}");
     assert_eq!(
         testbed
             .run(&["--nodes", &url, "locks", "-o", "name"])
@@ -184,4 +184,22 @@ fn the_advice_for_a_throwaway_server_ends_its_waits() {
         let run = try_job(&testbed, &format!("{url}/1?on_data_loss=continue"));
         assert!(run.code == 0 && !run.stderr.contains("expired"), "{run:?}");
     }
+}
+
+#[test]
+fn a_parameter_that_was_meant_as_a_setting_is_refused() {
+    let (testbed, url) = server();
+    for (parameter, advice) in [
+        ("key_prefx=", "write key_prefix"),
+        ("int=never", "write init"),
+        ("on_data_los=wait", "write on_data_loss"),
+        ("namespace=staging", "set namespace in a file"),
+    ] {
+        let run = try_job(&testbed, &format!("{url}?{parameter}"));
+        assert!(run.code != 0 && run.stderr.contains(advice), "{run:?}");
+    }
+    let harmless =
+        "timeout=5&max_retries=3&client_name=a&connect_timeout_ms=100&pool_size=4&retry=1";
+    let run = try_job(&testbed, &format!("{url}?init=now&{harmless}"));
+    assert_eq!(run.code, 0, "{run:?}");
 }

@@ -69,7 +69,7 @@ fn a_command_says_which_node_it_waits_for() {
     let run = testbed.run(&["exec", "--wait", "20", &key, "--", "true"]);
     assert_eq!(run.code, 0, "{run:?}");
     assert_eq!(
-        run.stderr.matches("node a lost its data").count(),
+        run.stderr.matches("node a may have lost locks").count(),
         1,
         "{run:?}"
     );

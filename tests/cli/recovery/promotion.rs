@@ -1,10 +1,11 @@
 //! What the commands do and advise when replicas can be promoted, and whether the advice works.
 
 use std::io::{BufRead, BufReader};
+use std::time::Duration;
 
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
-use ringlock_test_support::{RedisCluster, RedisServer};
+use ringlock_test_support::{RedisCluster, RedisServer, wait_until};
 use serde_json::Value;
 
 use crate::support::operator::succeed;
@@ -85,6 +86,12 @@ fn a_silent_replica_stops_a_single_node_until_the_advised_command_has_run() {
     assert_eq!(check(&testbed)["verdict"], "ok");
     let port = replicas[0].info("tcp_port").unwrap();
     silence(&testbed.servers[0], &replicas[0]);
+    let (early, _) = testbed.both(&["status"], 0);
+    assert!(early.contains("is silent"), "{early}");
+    succeed(&testbed, "ringlock exec k -n -- true");
+    wait_until(Duration::from_secs(40), "the proof runs out", || {
+        testbed.run(&["status"]).code != 0
+    });
     let (text, json) = testbed.both(&["status"], 4);
     assert!(text.starts_with("no key can be locked"), "{text}");
     assert_eq!(states(&json), [("a", "unproven")]);

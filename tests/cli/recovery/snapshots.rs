@@ -103,13 +103,13 @@ fn status_names_the_running_server_if_the_file_names_a_copy_of_it() {
             .unwrap();
     }
     testbed.configure(&urls[1..], 1, SHORT);
-    let (_, status) = testbed.both(&["status"], 4);
-    let summary = status["summary"].as_str().unwrap();
+    let run = testbed.run(&["status"]);
+    assert_eq!(run.code, 2, "{run:?}");
     assert!(
-        summary.contains(&format!("node a does at {}", urls[0])),
-        "{status}"
+        run.stderr
+            .contains(&format!("runs at that node's address {}", urls[0])),
+        "{run:?}"
     );
-    assert_eq!(status["next"], Value::Array(Vec::new()), "{status}");
 }
 
 #[test]

@@ -31,6 +31,14 @@ struct Counts {
     lost_leases: AtomicU64,
 }
 
+impl Counts {
+    fn assert_no_failure(&self) {
+        assert!(self.calls.load(Relaxed) > 1, "{self:?}");
+        let failures = self.failed_calls.load(Relaxed) + self.lost_leases.load(Relaxed);
+        assert_eq!(failures, 0, "{self:?}");
+    }
+}
+
 /// Tries `key` once after each `pause` until `end`, with a new router if there is none.
 async fn lock(
     client: Result<Router, String>,
@@ -135,8 +143,112 @@ async fn locks_under_load_for_minutes() {
         Activity::DistantReplica,
     ];
     for counts in JoinSet::from_iter(activities.map(run)).join_all().await {
-        assert!(counts.calls.load(Relaxed) > 1, "{counts:?}");
-        let failures = counts.failed_calls.load(Relaxed) + counts.lost_leases.load(Relaxed);
-        assert_eq!(failures, 0, "{counts:?}");
+        counts.assert_no_failure();
     }
+}
+
+/// Routine work on one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Chore {
+    /// Two clients keep running queries of 2.5 s.
+    Queries,
+    /// SAVE takes 15 s.
+    Save,
+    /// It exits after such a snapshot, and is started again.
+    Restart,
+    /// It exits after such a snapshot.
+    Removal,
+}
+
+fn work_on(replica: &mut RedisServer, chore: Chore, end: Instant) {
+    let run = |words: &[&str]| {
+        redis::cmd(words[0])
+            .arg(&words[1..])
+            .exec(&mut replica.client())
+    };
+    if chore == Chore::Queries {
+        let query = || {
+            let (mut client, mut sleep) = (replica.client(), redis::cmd("DEBUG"));
+            client.set_read_timeout(None).unwrap();
+            sleep.arg(("SLEEP", "2.5"));
+            while Instant::now() < end {
+                sleep.exec(&mut client).unwrap();
+            }
+        };
+        return std::thread::scope(|clients| _ = [clients.spawn(query), clients.spawn(query)]);
+    }
+    run(&["CONFIG", "SET", "rdb-key-save-delay", "15000"]).unwrap();
+    let mut client = replica.client();
+    client.set_read_timeout(None).unwrap();
+    if chore == Chore::Save {
+        return redis::cmd("SAVE").exec(&mut client).unwrap();
+    }
+    assert!(
+        redis::cmd("SHUTDOWN")
+            .arg("SAVE")
+            .exec(&mut client)
+            .is_err()
+    );
+    replica.kill();
+    if chore == Chore::Restart {
+        replica.spawn();
+    }
+}
+
+async fn run_beside((chore, replicas, is_service): (Chore, usize, bool)) -> Arc<Counts> {
+    let (primary, port) = RedisServer::start_on_tcp(&["--repl-diskless-sync-delay", "0"]);
+    let data = Vec::from_iter((0..1_000).map(|it| (format!("data:{it}"), it)));
+    redis::Cmd::mset(&data).exec(&mut primary.client()).unwrap();
+    let port = port.to_string();
+    let arguments = [
+        "--enable-debug-command",
+        "yes",
+        "--replicaof",
+        "127.0.0.1",
+        &port,
+    ];
+    let mut others = Vec::from_iter((0..replicas).map(|_| RedisServer::start_on_tcp(&arguments).0));
+    let is_linked = |it: &RedisServer| it.info("master_link_status").as_deref() == Some("up");
+    eventually(TIMEOUT, "the replicas are linked", || {
+        others.iter().all(is_linked)
+    })
+    .await;
+    let url = format!("redis://127.0.0.1:{port}");
+    let router = Router::connect(format!("{url}?init=now")).await.unwrap();
+    let (guard, client, pause) = if is_service {
+        (Some(router.acquire("held").await.unwrap()), Ok(router), 50)
+    } else {
+        router.shutdown().await;
+        (None, Err(url), 2_000)
+    };
+    // Long enough for the primary's timeout, and for a quarantine to show.
+    let (end, counts) = (
+        Instant::now() + ms(1_000) * amount(80, 600) as u32,
+        Arc::<Counts>::default(),
+    );
+    let mut replica = others.remove(0);
+    let work = tokio::task::spawn_blocking(move || {
+        work_on(&mut replica, chore, end);
+        replica
+    });
+    lock(client, "key".into(), ms(pause), end, Arc::clone(&counts)).await;
+    (counts.lost_leases).store(guard.is_some_and(|it| it.loss().is_some()).into(), Relaxed);
+    println!("{chore:?}, {replicas} replicas, service {is_service}: {counts:?}");
+    work.await.unwrap();
+    counts
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "minutes: scripts/nightly.sh healthy-pairs"]
+async fn locks_beside_work_on_a_replica_for_minutes() {
+    let mut rows = JoinSet::new();
+    for chore in [Chore::Queries, Chore::Save, Chore::Restart, Chore::Removal] {
+        for (replicas, is_service) in [(1, true), (1, false), (3, true), (3, false)] {
+            rows.spawn(run_beside((chore, replicas, is_service)));
+        }
+    }
+    rows.join_all()
+        .await
+        .iter()
+        .for_each(|it| it.assert_no_failure());
 }

@@ -30,6 +30,14 @@ pub fn identifies(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {
         || QuarantineRecord::from_status(status).is_some_and(|it| is_current(view, node, it))
 }
 
+/// Returns the member whose state the server at `address` has, if `view` lists that member at another address (C19).
+pub fn original_of<'a>(view: &'a View, address: &str, status: &NodeStatus) -> Option<&'a Node> {
+    let node = view
+        .indices()
+        .find(|&node| identifies(view, node, status))?;
+    Some(view.member(node)).filter(|it| it.address != address)
+}
+
 /// Returns true if the server at the address of `node` serves under a nonce that `view` has replaced: it
 /// was excluded, or it is opaque and has gone back to an old copy of its data (A5).
 pub(crate) fn is_replaced(view: &View, node: NodeIndex, status: &NodeStatus) -> bool {

@@ -14,15 +14,15 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 pub use self::authority::{Authority, Doubt, SentinelReply, SentinelVotes};
-pub use self::record::{Record, Replica, Replication, Silence, Update};
+pub use self::record::{LinkLimits, Record, Replica, Replication, Silence, Update};
 use crate::membership::configuration::view::View;
 use crate::time::{Instant, stop_margin};
 
 /// Bounds the cost of the checks at very short settings.
 const MIN_PROOF_INTERVAL: Duration = Duration::from_millis(60);
 
-/// The longest `lag` that is not stored as a silence. A stall, or a snapshot before a shutdown, leaves no trace,
-/// and no primary drops a replica this soon: it pings only every 10 s.
+/// The longest `lag` that is not stored as a silence. By default no primary drops a replica this soon: it pings
+/// only every 10 s.
 const MAX_SILENCE_DELAY: Duration = Duration::from_secs(8);
 
 /// The times of the checks.
@@ -33,6 +33,8 @@ pub struct Times {
     pub interval: Duration,
     /// The cluster's `max_ttl`, once the router has a view.
     pub max_ttl: Option<Duration>,
+    /// Whether the cluster has other members, or else is not known to.
+    has_peers: bool,
 }
 
 impl Times {
@@ -41,6 +43,7 @@ impl Times {
         Self {
             interval: (view_lease / 3).min(max_ttl / 6).max(MIN_PROOF_INTERVAL),
             max_ttl: None,
+            has_peers: false,
         }
     }
 
@@ -48,6 +51,7 @@ impl Times {
     pub fn from_view(view: &View) -> Self {
         Self {
             max_ttl: Some(view.longest_ttl()),
+            has_peers: view.len() > 1,
             ..Self::configured(view.max_ttl(), view.view_lease())
         }
     }
@@ -58,7 +62,19 @@ impl Times {
     }
 }
 
-/// Returns the latest end of a lease in `view`, for an operation with this confirmation (Y2).
+/// Returns the confirmation time that the `proof` of a single node amounts to (Y2).
+///
+/// No other member can change the view, so `view_lease` does not apply. The proof is good for as long as it
+/// leaves a lease some room before its [`lease_limit`]: five sixths of `max_ttl`.
+#[inline]
+pub fn confirmation(view: &View, proof: Instant) -> Instant {
+    if proof == Instant::MAX || proof == Instant::default() {
+        return proof;
+    }
+    proof + view.max_ttl() * 5 / 6 - view.view_lease()
+}
+
+/// Returns the latest end of a lease in `view`, for an operation with this [`confirmation`] (Y2).
 ///
 /// The quarantine of a single node's successor may begin right after the proof, and lasts only `max_ttl`.
 /// The holder's time to stop (R6) must fit into it too.
@@ -67,14 +83,14 @@ pub fn lease_limit(view: &View, confirmed_at: Instant) -> Instant {
     if confirmed_at == Instant::MAX || view.len() > 1 {
         return Instant::MAX;
     }
-    confirmed_at + (view.max_ttl() - stop_margin(view.max_ttl()))
+    confirmed_at + view.view_lease() + view.max_ttl() / 6 - stop_margin(view.max_ttl())
 }
 
 /// What may end a silence (Y8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolution {
     /// A connection has checked its server.
-    Checked,
+    Checked(Times),
     /// A router has polled the members.
     Polled {
         /// The cluster's `max_ttl`.
@@ -82,8 +98,13 @@ pub enum Resolution {
         /// Whether the other members confirm the view, so that no successor has granted a lock.
         is_confirmed: bool,
     },
-    /// An operator says that the replica was not promoted.
-    Dismissed,
+    /// An operator says that the replicas which are silent or gone were not promoted.
+    Dismissed {
+        /// Whether the server lacks a proof. Otherwise the word applies only to a server without replicas.
+        has_doubt: bool,
+        /// Whether sentinels or a Redis Cluster could still promote a replica that returns.
+        is_located: bool,
+    },
 }
 
 /// The next step after a check.
@@ -101,6 +122,8 @@ pub enum Step {
 #[derive(Clone, Debug, Default)]
 pub struct Prover {
     proven_at: Instant,
+    /// When the address last led to the server.
+    reached_at: Instant,
     /// The primary's offset at each recent check, oldest first.
     offsets: VecDeque<(Instant, u64)>,
     /// When the authority was last asked, and the record at that time.
@@ -113,9 +136,19 @@ impl Prover {
         self.proven_at
     }
 
+    /// Returns from when the proof confirms nothing, however young it is. A single node outlasts three intervals only
+    /// while its address keeps leading to it, because a proof by the address may have lagged a promotion (Y2).
+    pub fn lapses_at(&self, times: Times) -> Instant {
+        if times.has_peers {
+            return Instant::MAX;
+        }
+        self.proven_at.max(self.reached_at) + 3 * times.interval
+    }
+
     /// Processes a check.
-    pub fn on_check(&mut self, seen: &Replication, Times { interval, .. }: Times) -> Step {
-        if let Some(update) = seen.resolve(Resolution::Checked) {
+    pub fn on_check(&mut self, seen: &Replication, times: Times) -> Step {
+        let interval = times.interval;
+        if let Some(update) = seen.resolve(Resolution::Checked(times)) {
             return Step::Store(update);
         }
         // Y3: `lag` is no proof. It counts from when the primary read an acknowledgment, which may have
@@ -156,7 +189,12 @@ impl Prover {
         authority: Authority,
     ) -> Option<Update> {
         let update = seen.revise(authority, times);
-        if update.is_none() && seen.doubt(authority, times).is_none() {
+        if authority == Authority::Address {
+            self.reached_at = seen.asked_at;
+        }
+        if update.is_none()
+            && (authority == Authority::Address || seen.doubt(authority, times).is_none())
+        {
             self.proven_at = self.proven_at.max(seen.proved_by(authority));
         }
         update
@@ -165,7 +203,7 @@ impl Prover {
     /// Returns when the check after the one that began at `last` is due.
     pub fn next_check(&self, last: Instant, Times { interval, .. }: Times) -> Instant {
         // While the confirmation runs out, a stalled replica's return must be seen at once.
-        let is_urgent = (interval..3 * interval).contains(&last.saturating_since(self.proven_at));
+        let is_urgent = (interval..8 * interval).contains(&last.saturating_since(self.proven_at));
         last + interval / if is_urgent { 12 } else { 3 }
     }
 }

@@ -160,7 +160,7 @@ impl ClusterSnapshot<'_> {
                 silent.join(", ")
             ),
             ViewState::Served | ViewState::None => {
-                "no key can be locked yet, because no node is serving: the cluster is new, or its servers restarted, lost their data or were replaced by replicas; a router without init = \"never\" bootstraps it, unless `ringlock doctor` reports a problem"
+                "no key can be locked yet, because no node is serving: the cluster is new, or its servers restarted, or may have lost locks or been replaced by replicas; a router without init = \"never\" bootstraps it, unless `ringlock doctor` reports a problem"
                     .into()
             }
         })

@@ -138,7 +138,7 @@ impl ClusterSnapshot<'_> {
             let report = self.server_reports.iter().find(|it| it.name == name)?;
             report.seen.as_ref().ok()
         };
-        let confirms = |it: &Inspection<'_>| it.serving() == Some(view.id()) && it.doubt.is_none();
+        let confirms = |it: &Inspection<'_>| it.serving() == Some(view.id()) && !it.is_unproven;
         let is_confirmed =
             view.is_confirmed_by(|node| seen(&view.member(node).name).is_some_and(confirms));
         for (report, found) in self.server_reports.iter().zip(states) {
@@ -460,7 +460,7 @@ fn absent(seen: &Inspection<'_>, node: &Node) -> String {
     } else if is_durable && seen.status.serving.is_some() {
         "it restarted or was replaced, and is configured as durable: after a restart with all its writes, it serves again as soon as a router with this configuration connects; otherwise it must be readmitted".into()
     } else {
-        "it restarted or was replaced since it was admitted: its data may be lost, and it grants nothing".into()
+        "it restarted or may have been replaced since it was admitted: it may lack locks, and grants nothing".into()
     }
 }
 

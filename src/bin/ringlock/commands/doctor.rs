@@ -100,7 +100,7 @@ async fn servers(setup: &Setup, cluster: &Cluster, report: &mut Report) {
                 &snapshot,
                 report,
             );
-            promotion::check(&setup.config, &snapshot, report);
+            promotion::check(&setup.config, &mut snapshot, report).await;
             key_sharing::check(&setup.config, &snapshot, report);
             let topology = snapshot.view.as_ref().map(|it| it.target().clone());
             let topology = topology.unwrap_or_else(|| setup.config.layout());

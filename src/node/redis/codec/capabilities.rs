@@ -53,6 +53,8 @@ pub(crate) struct Dialect {
     pub(crate) is_slot: bool,
     /// Whether the server has had a replica.
     pub(crate) is_replicated: bool,
+    /// What the server had done as a replica when the connection began, if anything. A stamp stores it (C13).
+    pub(crate) history: String,
 }
 
 impl Dialect {

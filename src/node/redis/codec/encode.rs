@@ -441,6 +441,7 @@ impl Dialect {
             nonce.as_bytes(),
             stamp::text(&self.incarnation),
             stamp::evicted(&self.incarnation),
+            self.history.as_bytes(),
         ];
         let ballot = seal_ballot(nonce).map(|ballot| ballot.to_string());
         let ballot = ballot.unwrap_or_default();

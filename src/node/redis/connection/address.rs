@@ -71,7 +71,7 @@ pub(crate) enum ConnectTarget {
 
 /// A primary that is known to sentinels by name.
 pub(crate) struct Service {
-    pub(super) name: String,
+    pub(crate) name: String,
     pub(super) sentinels: Locators<Address>,
     /// The other sentinels that one of these has last listed.
     pub(super) learned: Mutex<Vec<Endpoint>>,

@@ -9,6 +9,7 @@
 use crate::config::node_url::{Endpoint, MAX_LOCATORS};
 use crate::node::redis::connection::address::{Address, ConnectTarget, Slot};
 use crate::node::redis::connection::attempt::{Attempt, staggered};
+use crate::node::redis::connection::authority::Primary;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, unexpected};
@@ -21,14 +22,15 @@ use crate::proto::node::message::NodeError;
 const NAMES: usize = 32;
 
 impl Slot {
-    /// Where the primary is now, for the node of this address.
+    /// Returns where the primary is now, for the node of this address. If that server has answered itself, this also
+    /// returns the connection, because its address may lead to another server the next time.
     ///
     /// The servers have half of the attempt's time: the rest is for the primary.
-    pub(crate) async fn primary(
+    pub(crate) async fn primary<'a>(
         &self,
-        address: &Address,
+        address: &'a Address,
         attempt: &Attempt,
-    ) -> Result<ConnectTarget, NodeError> {
+    ) -> Result<(ConnectTarget, Option<Exchange<'a>>), NodeError> {
         attempt.set_step("the servers of its cluster do not answer");
         let limit = attempt.first_half();
         let learned = self.learned.lock().clone();
@@ -43,12 +45,12 @@ impl Slot {
     }
 
     /// Locates the slot through `server`, and discovers other servers of the cluster.
-    async fn ask(
+    async fn ask<'a>(
         &self,
         server: &Endpoint,
-        address: &Address,
+        address: &'a Address,
         attempt: &Attempt,
-    ) -> Result<ConnectTarget, NodeError> {
+    ) -> Result<(ConnectTarget, Option<Exchange<'a>>), NodeError> {
         let place = ConnectTarget::at(server.clone(), self.is_tls);
         let mut exchange = Exchange::open_at(address, &place, attempt).await?;
         let mut found = exchange.locate_each(&self.names()).await?.into_iter();
@@ -56,29 +58,36 @@ impl Slot {
         // Another slot may be migrating, or be denied to the user.
         let others = found.filter_map(Result::ok).flatten();
         self.learn(others.chain([server.clone()]));
-        Ok(primary.map_or(place, |moved| ConnectTarget::at(moved, self.is_tls)))
+        Ok(match primary {
+            Some(moved) => (ConnectTarget::at(moved, self.is_tls), None),
+            None => (place, Some(exchange)),
+        })
     }
 
     /// Asks another primary whether `primary` has the slot (Y6). Returns `None` if none answers.
     pub(super) async fn authority(
         &self,
         address: &Address,
-        primary: &Endpoint,
+        primary: Primary<'_>,
         attempt: &Attempt,
     ) -> Option<Authority> {
         let (learned, names) = (self.learned.lock().clone(), &self.names());
         let others = learned.iter().chain(&self.servers.all);
-        let asked = others.filter(|it| *it != primary).map(|other| async move {
-            let place = ConnectTarget::at(other.clone(), self.is_tls);
-            let mut exchange = Exchange::open_at(address, &place, attempt)
-                .await
-                .map_err(drop)?;
+        let open = async |server: &Endpoint| {
+            let place = ConnectTarget::at(server.clone(), self.is_tls);
+            Exchange::open_at(address, &place, attempt).await
+        };
+        let (open, is_primary) = (&open, |it: &Endpoint| Some(it) == primary.endpoint);
+        let asked = others.filter(|it| !is_primary(it)).map(|other| async move {
+            let mut exchange = open(other).await.map_err(drop)?;
             let found = exchange.locate_each(names).await.map_err(drop)?;
             // Only a primary serves keys itself. The one that serves this slot is no witness.
             let (Some(Ok(Some(owner))), true) = (found.first(), found.contains(&Ok(None))) else {
                 return Err(());
             };
-            if owner != primary {
+            // The URL may reach the server at another address than the one that it announces.
+            let run_id = async { open(owner).await?.run_id().await };
+            if !is_primary(owner) && !run_id.await.is_ok_and(|it| it == primary.run_id) {
                 return Ok(Authority::Replaced);
             }
             // Its own replica may have taken over too, beyond the same partition.

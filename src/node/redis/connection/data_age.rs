@@ -29,17 +29,11 @@ const DELETES: [&str; 2] = ["flushall", "flushdb"];
 /// Commands that find the keys to delete, where a cache is cleared without a flush.
 const LISTS_KEYS: [&str; 2] = ["scan", "keys"];
 
-/// Commands that can replace the data, or erase the evidence.
-const REPLACES: [&str; 7] = [
-    "swapdb",
-    "debug",
-    "replicaof",
-    "slaveof",
-    "failover",
-    // Resets the statistics. Redis 6.2 does not count CONFIG by subcommand.
-    "config|resetstat",
-    "config",
-];
+/// Commands that can replace the data.
+const REPLACES: [&str; 5] = ["swapdb", "debug", "replicaof", "slaveof", "failover"];
+
+/// Commands that reset the statistics. Redis 6.2 does not count CONFIG by subcommand.
+const RESETS: [&str; 2] = ["config|resetstat", "config"];
 
 /// Returns for how long the server at `address` has lost no data, if it can prove that and is still
 /// `incarnation`.
@@ -101,7 +95,8 @@ fn from_info(identity: &Identity, counts: &[u8]) -> Option<Duration> {
         || identity.flushes_in_background() && has_freed()
         || may_be_cleared
         || !has_run_none(counts, &DELETES)
-        || !has_run_none(counts, &REPLACES);
+        || !has_run_none(counts, &REPLACES)
+        || !has_run_none(counts, &RESETS);
     if may_have_forgotten {
         return None;
     }
@@ -114,6 +109,7 @@ impl Exchange<'_> {
     /// first replica connects, and when it drops its backlog.
     pub(super) async fn was_always_primary(
         &mut self,
+        member: &[u8],
         identity: &Identity,
         stamped: &str,
     ) -> Result<bool, NodeError> {
@@ -121,10 +117,22 @@ impl Exchange<'_> {
         if run(stamped) != run(&identity.incarnation()) {
             return Ok(false);
         }
+        let Some(history) = self.history(identity).await? else {
+            return Ok(false);
+        };
+        let read = |out: &mut Vec<u8>| command(out, &[b"HGET", member, b"history"]);
+        Ok(history.is_empty()
+            || Replies::new(&self.ask(read, 1).await?).bulk() == Some(history.as_bytes()))
+    }
+
+    /// See [`history`].
+    pub(super) async fn history(
+        &mut self,
+        identity: &Identity,
+    ) -> Result<Option<String>, NodeError> {
         let count = |out: &mut Vec<u8>| command(out, &[b"INFO", b"commandstats"]);
         let answer = self.ask(count, 1).await?;
-        let counts = Replies::new(&answer).bulk();
-        Ok(counts.is_some_and(|counts| never_replicated(identity, counts)))
+        Ok((Replies::new(&answer).bulk()).and_then(|counts| history(identity, counts)))
     }
 
     /// Returns how long ago a time of the node was whose state is the hash `member`. `None` if
@@ -168,15 +176,21 @@ impl Exchange<'_> {
     }
 }
 
-/// Returns true if the server shows that it has kept all its keys and has not been a replica
-/// since its start.
-fn never_replicated(identity: &Identity, counts: &[u8]) -> bool {
-    // A Redis Cluster demotes a server without a command, and a replica that never got a link has
-    // received nothing either: its state is from before another server was the node.
-    identity.mode() == Some("standalone")
-        && !identity.has_received_replication()
+/// Returns a text that changes whenever the server's data may be replaced, and is empty if that has not happened since
+/// its start. `None` if the server cannot show that, or has evicted keys.
+fn history(identity: &Identity, counts: &[u8]) -> Option<String> {
+    // A replica that never got a link has received nothing, but its state is from before another server was the node.
+    let commands = REPLACES.iter().map(|name| calls(counts, name));
+    let total = commands.fold(
+        identity.number("total_net_repl_input_bytes"),
+        u64::saturating_add,
+    );
+    // A Redis Cluster demotes a server without a command.
+    let is_complete = identity.mode() == Some("standalone")
         && identity.fact("evicted_keys") == Some("0")
-        && has_run_none(counts, &REPLACES)
+        && has_run_none(counts, &RESETS);
+    let text = format!("{}:{total}", identity.fact("run_id").unwrap_or_default());
+    is_complete.then(|| if total == 0 { String::new() } else { text })
 }
 
 /// Returns true if the server shows that it has carried out none of these commands.
@@ -187,9 +201,16 @@ fn has_run_none(counts: &[u8], names: &[&str]) -> bool {
 
 /// Whether the server has carried out this command.
 fn has_run(counts: &[u8], name: &str) -> bool {
+    calls(counts, name) > 0
+}
+
+/// Returns how often the server has carried out this command. A count that cannot be read is the highest.
+fn calls(counts: &[u8], name: &str) -> u64 {
     let line = format!("cmdstat_{name}:calls=");
-    let at = memmem::find(counts, line.as_bytes());
-    at.is_some_and(|at| counts.get(at + line.len()) != Some(&b'0'))
+    memmem::find(counts, line.as_bytes()).map_or(0, |at| {
+        let number = counts[at + line.len()..].split(|&it| it == b',').next();
+        number.and_then(read_text).unwrap_or(u64::MAX)
+    })
 }
 
 /// A time that a node stores.
@@ -266,7 +287,7 @@ mod tests {
         let holds = |facts: &str, counts: &str| {
             let mut identity = Identity::default();
             identity.parse_section(facts.as_bytes());
-            never_replicated(&identity, counts.as_bytes())
+            history(&identity, counts.as_bytes()).is_some_and(|it| it.is_empty())
         };
         let with = |fact: &str| format!("{FACTS}{fact}\r\n");
         let (standalone, cluster) = (with("redis_mode:standalone"), with("redis_mode:cluster"));
@@ -277,7 +298,7 @@ mod tests {
         assert!(!holds(&received(&cluster, 0), COUNTS));
         assert!(!holds(&standalone.replace("keys:0", "keys:1"), COUNTS));
         assert!(!holds(&standalone, ""));
-        for name in REPLACES {
+        for name in REPLACES.into_iter().chain(RESETS) {
             let counts = format!("{COUNTS}cmdstat_{name}:calls=1,usec=9\r\n");
             assert!(!holds(&standalone, &counts), "{name}");
         }

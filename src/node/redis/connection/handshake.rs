@@ -116,12 +116,15 @@ pub(crate) async fn connect(
     }
     let durability = (options.durable).then(|| check_durable(address, &identity));
     if let Some(expected) = exchange
-        .outdated_stamp(&status, &identity, durability)
+        .outdated_stamp(&dialect, &status, &identity, durability)
         .await?
     {
         let restamp = Request::Restamp { expected };
         exchange.call(&dialect, &restamp, MARK).await?;
         status = exchange.status(&dialect).await?;
+    }
+    if status.served().is_none() {
+        dialect.history = exchange.history(&identity).await?.unwrap_or_default();
     }
     let needs_proof = options.needs_proof(address, &identity);
     Ok(Connection {
@@ -157,6 +160,7 @@ fn first_dialect(address: &Address, options: &RedisOptions, identity: &Identity)
         lossy: identity.lossy(),
         is_slot: address.tag().is_some(),
         is_replicated: identity.is_replicated(),
+        history: String::new(),
     }
 }
 
@@ -242,7 +246,7 @@ impl Address {
     ) -> Result<Option<ConnectTarget>, NodeError> {
         match &self.target {
             ConnectTarget::Service(service) => service.primary(attempt).await.map(Some),
-            ConnectTarget::Slot(slot) => slot.primary(self, attempt).await.map(Some),
+            ConnectTarget::Slot(slot) => Ok(Some(slot.primary(self, attempt).await?.0)),
             _ => Ok(None),
         }
     }
@@ -251,7 +255,13 @@ impl Address {
 impl<'a> Exchange<'a> {
     /// Opens a stream to `address` and logs in.
     pub(crate) async fn open(address: &'a Address, attempt: &Attempt) -> Result<Self, NodeError> {
-        let primary = address.locate(attempt).await?;
+        let primary = match &address.target {
+            ConnectTarget::Slot(slot) => match slot.primary(address, attempt).await? {
+                (_, Some(exchange)) => return Ok(exchange),
+                (moved, None) => Some(moved),
+            },
+            _ => address.locate(attempt).await?,
+        };
         Self::open_at(
             address,
             primary.as_ref().unwrap_or(&address.target),
@@ -341,6 +351,7 @@ impl<'a> Exchange<'a> {
     /// Returns the stamp of an earlier incarnation, if the server has lost nothing since (C9, C13).
     async fn outdated_stamp(
         &mut self,
+        dialect: &Dialect,
         status: &NodeStatus,
         identity: &Identity,
         durability: Option<Result<(), &'static str>>,
@@ -349,7 +360,10 @@ impl<'a> Exchange<'a> {
         let Some(stamped) = status.stamped.clone().filter(|_| is_absent) else {
             return Ok(None);
         };
-        if self.was_always_primary(identity, &stamped).await? {
+        if self
+            .was_always_primary(&dialect.member, identity, &stamped)
+            .await?
+        {
             return Ok(Some(stamped));
         }
         // A sealed node keeps its stamp until it is quarantined: that is what shows its restart.
@@ -411,7 +425,7 @@ impl Exchange<'_> {
     ) -> Result<Option<NodeError>, NodeError> {
         let scripts = self.load().await?;
         let call = |script| [b"EVALSHA", scripts.sha(script), b"3", id, member, counters];
-        let quarantine: [&[u8]; 5] = [b"", b"", b"try", b"try", b"0"];
+        let quarantine: [&[u8]; 7] = [b"", b"", b"try", b"try", b"", b"", b"0"];
         let adopt: [&[u8]; 6] = [b"1", b"try", b"try", b"try", b"try", b"0"];
         let commands: &[&[&[u8]]] = &[
             &[b"DEL", id, member, counters],

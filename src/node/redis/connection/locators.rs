@@ -25,14 +25,14 @@ impl<T: fmt::Display> Locators<T> {
     ///
     /// # Errors
     /// No server knows the primary. The error is permanent only if each server's error is.
-    pub(super) async fn first<'a, F>(
+    pub(super) async fn first<'a, R, F>(
         &'a self,
         more: &'a [T],
         attempt: &'a Attempt,
         ask: impl Fn(&'a T) -> F,
-    ) -> Result<ConnectTarget, NodeError>
+    ) -> Result<R, NodeError>
     where
-        F: Future<Output = Result<ConnectTarget, NodeError>>,
+        F: Future<Output = Result<R, NodeError>>,
     {
         let all: Vec<&'a T> = self.all.iter().chain(more).collect();
         let count = all.len();

@@ -1,5 +1,7 @@
 //! Reads a primary's replicas and its record of them, and replaces that record (Y4).
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
@@ -11,9 +13,9 @@ use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
-use crate::node::redis::resp::parser::{Replies, Value};
+use crate::node::redis::resp::parser::{Replies, Value, read_text, split_replies};
 use crate::proto::membership::data_loss::OnDataLoss;
-use crate::proto::membership::proof::{Record, Replica, Replication, Update};
+use crate::proto::membership::proof::{LinkLimits, Record, Replica, Replication, Update};
 use crate::proto::node::message::NodeError;
 use crate::telemetry::events;
 
@@ -56,6 +58,7 @@ pub(crate) struct ReplicationCheck {
     stored: Vec<u8>,
     /// Whether the server had a nonce at the last check.
     pub(crate) has_state: bool,
+    may_read_settings: bool,
 }
 
 impl ReplicationCheck {
@@ -66,6 +69,7 @@ impl ReplicationCheck {
             dialect,
             stored: Vec::new(),
             has_state: false,
+            may_read_settings: identity.counts_subcommands(),
         }
     }
 
@@ -112,8 +116,11 @@ impl ReplicationCheck {
             is_serving: is_serving == 1,
             ..identity.replication(&self.run_id, stored)
         };
-        if seen.may_fall_silent() {
+        if seen.needs_details() {
             seen.link_ages = link_ages(link).await?;
+            if self.may_read_settings {
+                seen.limits = link_limits(link).await?;
+            }
         }
         if update.is_some_and(|it| it.is_data_loss && seen.record.as_ref() == Some(&it.record)) {
             events::primary_returned(&self.address);
@@ -172,6 +179,7 @@ impl Identity {
             syncs: self.syncs(),
             replicas: self.replicas().collect(),
             link_ages: None,
+            limits: None,
             record: stored.filter(|it| it.run_id == run_id).map(|it| it.record),
         }
     }
@@ -198,6 +206,40 @@ async fn link_ages(link: &mut impl Link) -> Result<Option<Vec<u64>>, NodeError> 
     }))
 }
 
+/// Returns [`Replication::limits`].
+pub(crate) async fn link_limits(link: &mut impl Link) -> Result<Option<LinkLimits>, NodeError> {
+    let mut question = Vec::new();
+    for name in ["repl-timeout", "client-output-buffer-limit"] {
+        command(&mut question, &[b"CONFIG", b"GET", name.as_bytes()]);
+    }
+    let answers = link.send(question, 2).await?;
+    let [timeout, buffers] = split_replies(&answers).map(|reply| {
+        let mut values = Replies::new(reply);
+        let (_list, _name) = (values.next(), values.bulk());
+        values.bulk().and_then(read_text::<String>)
+    });
+    Ok(timeout
+        .zip(buffers)
+        .and_then(|(timeout, buffers)| parse_limits(&timeout, &buffers)))
+}
+
+fn parse_limits(timeout: &str, buffers: &str) -> Option<LinkLimits> {
+    let words = buffers
+        .split(' ')
+        .skip_while(|it| !["slave", "replica"].contains(it));
+    let mut numbers = words.skip(1).map(|it| it.parse::<u64>().ok());
+    let (hard, soft, soft_seconds) = (numbers.next()??, numbers.next()??, numbers.next()??);
+    let mut seconds: u64 = timeout.parse().ok()?;
+    if soft > 0 {
+        seconds = seconds.min(soft_seconds);
+    }
+    Some(LinkLimits {
+        time: Duration::from_secs(seconds),
+        // The limit counts allocated memory, which is more than the bytes in it.
+        bytes: if hard == 0 { u64::MAX } else { hard / 2 },
+    })
+}
+
 /// Parses a replica's line of INFO. Returns `None` for a backup tool, which announces no port.
 fn parse_replica(line: &str) -> Option<Replica> {
     let field = |name| line.split(',').find_map(|it| it.strip_prefix(name));
@@ -213,6 +255,21 @@ fn parse_replica(line: &str) -> Option<Replica> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_earlier_of_two_limits_drops_a_replica() {
+        let limits = |timeout, replica: &str| {
+            let found = parse_limits(timeout, &format!("normal 0 0 0 {replica} pubsub 8 4 1"));
+            found.map(|it| (it.time.as_secs(), it.bytes))
+        };
+        assert_eq!(limits("90", "slave 256 64 60"), Some((60, 128)));
+        assert_eq!(limits("15", "replica 256 64 60"), Some((15, 128)));
+        assert_eq!(limits("90", "slave 0 0 0"), Some((90, u64::MAX)));
+        assert_eq!(
+            limits("90", "other 0 0 0").or(limits("", "slave 0 0 0")),
+            None
+        );
+    }
 
     #[test]
     fn backups_and_the_record_of_another_run_do_not_count() {

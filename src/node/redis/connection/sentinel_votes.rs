@@ -1,6 +1,9 @@
 //! Asks all sentinels of a service whether they name a server as the primary (Y6).
 
+use std::collections::BTreeSet;
+
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
 use crate::clock;
@@ -26,6 +29,8 @@ struct Answer {
     peers: Vec<Endpoint>,
     /// Whether it is cut off from half of the sentinels, as far as the user may ask.
     is_cut_off: bool,
+    /// The peers that do not answer it.
+    silent: Vec<Endpoint>,
 }
 
 impl Service {
@@ -76,6 +81,23 @@ impl Service {
         (authority != Authority::TooFewSentinels || !cannot_ask).then_some(authority)
     }
 
+    /// Returns the sentinels that do not answer those of the URL.
+    pub(crate) async fn silent_sentinels(
+        &self,
+        primary: Primary<'_>,
+        attempt: &Attempt,
+    ) -> BTreeSet<String> {
+        let listed = &self.sentinels.all;
+        let ask = |at| attempt.limit(self.vote(&listed[0], at, primary, attempt));
+        let answers = join_all(listed.iter().filter_map(|it| it.target.endpoint()).map(ask)).await;
+        let silent = answers
+            .into_iter()
+            .flatten()
+            .flatten()
+            .flat_map(|it| it.silent);
+        silent.map(|it| it.to_string()).collect()
+    }
+
     /// Asks the sentinel `at` this endpoint, with the credentials of `sentinel`.
     async fn vote(
         &self,
@@ -123,8 +145,11 @@ impl Service {
                 .is_none_or(|age| age > MAX_PING_AGE_MILLIS)
         };
         let peers = peers.unwrap_or_default();
+        let silent: Vec<_> =
+            (peers.iter().filter(is_silent).filter_map(Fields::endpoint)).collect();
         Some(Answer {
-            is_cut_off: 2 * peers.iter().filter(is_silent).count() >= reply.sentinels,
+            is_cut_off: 2 * silent.len() >= reply.sentinels,
+            silent,
             peers: peers
                 .iter()
                 .filter_map(Fields::endpoint)

@@ -117,6 +117,11 @@ impl Identity {
         self.fact("number_of_cached_scripts")?.parse().ok()
     }
 
+    /// Returns false for Redis 6.2, whose statistics do not tell CONFIG GET from a command that erases them (C13).
+    pub(crate) fn counts_subcommands(&self) -> bool {
+        self.version().is_some_and(|it| it >= (7, 0))
+    }
+
     pub(crate) fn flushes_in_background(&self) -> bool {
         self.version()
             .is_none_or(|it| it >= OLDEST_WITH_BACKGROUND_FLUSH)

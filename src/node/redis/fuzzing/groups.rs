@@ -39,6 +39,7 @@ pub(crate) fn dialect(config: &RouterConfig) -> Dialect {
         lossy: None,
         is_slot: false,
         is_replicated: false,
+        history: String::new(),
     }
 }
 

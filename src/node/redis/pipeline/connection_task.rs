@@ -138,7 +138,7 @@ impl ConnectionTask {
         let (pipeline, address) = (&self.pipeline, &*self.address);
         let serve = ConnectionReader::serve(pipeline, address, &mut self.clock_monitor, connection);
         let Some(mut proving) = proving else {
-            pipeline.proof.publish(Instant::MAX);
+            pipeline.proof.publish(Instant::MAX, Instant::MAX);
             return serve.await;
         };
         let node = ProvedNode {

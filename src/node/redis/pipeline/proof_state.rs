@@ -13,6 +13,8 @@ use crate::proto::time::Instant;
 #[derive(Debug, Default)]
 pub(crate) struct ProofState {
     proven_at: AtomicU64,
+    /// From when that proof confirms nothing.
+    lapses_at: AtomicU64,
     /// When the last connection that needed proofs ended.
     left_at: AtomicU64,
     /// Why the server has no recent proof.
@@ -30,12 +32,17 @@ impl ProofState {
     pub(crate) fn proven_at(&self, sent_at: Instant) -> Instant {
         let proven_at = self.proven_at.load(Ordering::Acquire);
         // The answer may be an old primary's, and the proof its successor's.
-        let is_same_server = sent_at.as_nanos() >= self.left_at.load(Ordering::Relaxed);
-        Instant::from_nanos(if is_same_server { proven_at } else { 0 })
+        let times = self.left_at.load(Ordering::Relaxed)..self.lapses_at.load(Ordering::Relaxed);
+        Instant::from_nanos(if times.contains(&sent_at.as_nanos()) {
+            proven_at
+        } else {
+            0
+        })
     }
 
     /// Publishes the proof of the current connection's server: [`Instant::MAX`] if it needs none.
-    pub(super) fn publish(&self, proven_at: Instant) {
+    pub(super) fn publish(&self, proven_at: Instant, lapses_at: Instant) {
+        (self.lapses_at).store(lapses_at.as_nanos(), Ordering::Relaxed);
         (self.proven_at).store(proven_at.as_nanos(), Ordering::Release);
     }
 

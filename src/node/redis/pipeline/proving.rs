@@ -129,7 +129,7 @@ impl Proving {
     /// Tells the router the latest proof, and the operator why there is none.
     pub(super) fn publish(&self, node: ProvedNode<'_>) {
         let state = &node.pipeline.proof;
-        state.publish(self.prover.proven_at());
+        state.publish(self.prover.proven_at(), self.prover.lapses_at(node.times()));
         let is_overdue = self.checked_at >= self.prover.proven_at() + node.times().interval;
         let doubt = self.doubt.clone().filter(|_| is_overdue);
         let reported = std::mem::replace(&mut *state.doubt.lock(), doubt.clone());
@@ -186,10 +186,10 @@ impl Proving {
         let attempt = Attempt::for_authority(node.options.connect_timeout);
         match address.ask_peers(primary, &attempt).await {
             Some(authority) => authority,
-            None if leads_here => Authority::Address,
+            None if leads_here && !seen.has_late_replica() => Authority::Address,
             None => {
                 let attempt = Attempt::for_authority(node.options.connect_timeout);
-                address.ask_address(run_id, &attempt).await
+                address.ask_address(primary, &attempt).await
             }
         }
     }

@@ -4,12 +4,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Authority, Doubt, Resolution, Times};
+use super::{Authority, Doubt, Resolution, Times, confirmation};
+use crate::membership::configuration::view::View;
 use crate::time::Instant;
 
 /// The highest `lag` of a replica that is not late. Replicas acknowledge once a second, and INFO
 /// counts whole seconds.
 const MAX_LAG: u64 = 2;
+
+/// By how much a `lag` may be too low.
+const ROUNDING: Duration = Duration::from_secs(1);
 
 /// A replica that a primary lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +33,15 @@ impl Replica {
     }
 }
 
+/// A primary keeps a silent replica's link at least this long, and for at least this many unacknowledged bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkLimits {
+    /// The time.
+    pub time: Duration,
+    /// The bytes.
+    pub bytes: u64,
+}
+
 /// One check of a primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replication {
@@ -44,9 +57,11 @@ pub struct Replication {
     pub syncs: u64,
     /// The replicas that are attached.
     pub replicas: Vec<Replica>,
-    /// The seconds since each replica or backup tool connected. Read only if [`Self::may_fall_silent`], and
+    /// The seconds since each replica or backup tool connected. Read only if [`Self::needs_details`], and
     /// if the user is allowed to.
     pub link_ages: Option<Vec<u64>>,
+    /// When the server drops a replica. Read like [`Self::link_ages`].
+    pub limits: Option<LinkLimits>,
     /// The record of this run of the server.
     pub record: Option<Record>,
 }
@@ -65,7 +80,7 @@ pub struct Record {
     pub syncs: u64,
     /// The server's time at which a replica was found to have left, until the address has had time to follow.
     pub left_at: Option<u64>,
-    /// Set from when a replica falls silent until it is back.
+    /// Set from when a replica falls silent until it is back, or has closed its link.
     pub silence: Option<Silence>,
     /// A late replica that has not acknowledged this offset was replaced, or given up by an operator.
     pub dismissed_below: u64,
@@ -82,6 +97,9 @@ pub struct Silence {
     pub offset: u64,
     /// How many replicas must acknowledge more than that.
     pub replicas: usize,
+    /// The lowest offset that a replica had acknowledged then.
+    #[serde(default)]
+    pub acknowledged: u64,
 }
 
 /// A change of the record. It must be stored only over the record that it was derived from.
@@ -108,9 +126,22 @@ impl Replication {
         self.has_expected_replicas() && !self.replicas.iter().any(Replica::is_late)
     }
 
+    /// Returns true if a replica that has not been given up is late.
+    pub fn has_late_replica(&self) -> bool {
+        self.most_lagging().is_some()
+    }
+
     /// Returns true if a replica is late, and no silence is stored yet.
     pub fn may_fall_silent(&self) -> bool {
-        self.most_lagging().is_some() && self.record.as_ref().is_none_or(|it| it.silence.is_none())
+        self.has_late_replica() && self.stored_silence().is_none()
+    }
+
+    /// Returns true if a decision depends on [`Self::link_ages`] and [`Self::limits`].
+    pub fn needs_details(&self) -> bool {
+        match self.stored_silence() {
+            Some(silence) => self.are_back(silence) || !self.has_late_replica(),
+            None => self.has_late_replica(),
+        }
     }
 
     /// Returns why the answer of the `authority` is no proof, if it is none.
@@ -119,7 +150,7 @@ impl Replication {
             Authority::Sentinels { .. } => return None,
             Authority::TooFewSentinels => return Some(Doubt::TooFewSentinels),
             Authority::Replaced => return Some(Doubt::Replaced),
-            Authority::Peer => self.stored().silence,
+            Authority::Peer => self.stored_silence().cloned(),
             Authority::Address | Authority::NoAnswer => self.silence(times),
         };
         match silence {
@@ -129,13 +160,21 @@ impl Replication {
         }
     }
 
+    /// Returns true if the last reply of a silent replica still confirms the `view` of a single node (Y2).
+    pub fn is_heard_in_time(&self, view: &View) -> bool {
+        let confirmed_at = confirmation(view, self.proved_by(Authority::Address));
+        view.len() == 1 && self.asked_at < confirmed_at + view.view_lease()
+    }
+
     /// Returns the time that a positive answer of the `authority` proves. An address knows nothing of a
     /// partition, so it proves only the time at which a late replica was last heard.
     pub(super) fn proved_by(&self, authority: Authority) -> Instant {
-        let late = self
-            .most_lagging()
-            .filter(|_| authority == Authority::Address);
-        self.asked_at - Duration::from_secs(late.map_or(0, |it| it.lag.saturating_add(1)))
+        let lag = self.most_lagging().map(|it| Duration::from_secs(it.lag));
+        let unheard = lag.max(self.stored_silence().map(|it| self.age_of(it.since)));
+        match unheard.filter(|_| authority == Authority::Address) {
+            Some(time) => self.asked_at - time - ROUNDING,
+            None => self.asked_at,
+        }
     }
 
     /// Returns the update that the answer of the `authority` calls for.
@@ -159,7 +198,7 @@ impl Replication {
                 record.replicas = at_least(record.replicas);
                 (record.syncs, record.left_at) = (self.syncs, None);
             }
-            Authority::Address if record.silence.is_none() && self.most_lagging().is_none() => {
+            Authority::Address if record.silence.is_none() && !self.has_late_replica() => {
                 self.expect_by_address(&mut record, times);
             }
             Authority::Peer => return None,
@@ -171,7 +210,7 @@ impl Replication {
     /// Y5: a replica that has left may have been promoted, so the others prove nothing until the address
     /// has had time to follow. That includes one that came and left unseen, although it was probably a backup.
     fn expect_by_address(&self, record: &mut Record, times: Times) {
-        let wanted = self.replicas.len().max(record.replicas.min(1));
+        let wanted = self.counted().count().max(record.replicas.min(1));
         let has_unseen = wanted == 0 && (record.syncs != self.syncs || record.left_at.is_some());
         let left_at = record.left_at.unwrap_or(self.server_time);
         let has_followed = times.max_ttl.is_some_and(|it| self.age_of(left_at) > it);
@@ -187,36 +226,81 @@ impl Replication {
     pub fn resolve(&self, resolution: Resolution) -> Option<Update> {
         let mut record = self.stored();
         let silence = record.silence.take();
-        if resolution == Resolution::Dismissed {
-            let has_any =
-                silence.is_some() || self.most_lagging().is_some() || record.sentinels > 0;
-            (record.dismissed_below, record.sentinels) = (self.offset.saturating_add(1), 0);
-            return self.update(record, false).filter(|_| has_any);
+        if let Resolution::Dismissed {
+            has_doubt,
+            is_located,
+        } = resolution
+        {
+            if has_doubt {
+                (record.dismissed_below, record.sentinels) = (self.offset.saturating_add(1), 0);
+            }
+            if !is_located && self.replicas.iter().all(|it| has_doubt && it.is_late()) {
+                (record.replicas, record.syncs, record.left_at) = (0, self.syncs, None);
+            } else if !has_doubt {
+                return None;
+            }
+            return self.update(record, false);
         }
         let silence = silence.filter(|it| self.has_ended(it))?;
         record.dismissed_below = silence.offset.saturating_add(1);
         let is_data_loss = match resolution {
             // A promotion would have ended the link.
-            _ if record.syncs == self.syncs => false,
-            Resolution::Polled {
-                max_ttl,
-                is_confirmed,
-            } => !is_confirmed && self.age_of(silence.since) >= max_ttl / 2,
+            _ if record.syncs == self.syncs && self.are_back(&silence) => false,
+            // A successor's quarantine is not over, and the address has time left to follow.
+            Resolution::Checked(Times {
+                max_ttl: Some(max_ttl),
+                ..
+            })
+            | Resolution::Polled { max_ttl, .. }
+                if self.length_of(&silence) < max_ttl * 3 / 4 =>
+            {
+                false
+            }
+            Resolution::Polled { is_confirmed, .. } => !is_confirmed,
             // A bootstrap only repeats its wait. A server that serves is left to the next poll.
             _ => (!self.is_serving).then_some(true)?,
         };
         self.update(record, is_data_loss)
     }
 
-    /// Returns true if as many replicas acknowledge again as before `silence`.
+    /// Returns how long a `silence` that has ended can have lasted: until the newest link was made, if that has ended it.
+    fn length_of(&self, silence: &Silence) -> Duration {
+        let ages = self
+            .link_ages
+            .iter()
+            .flatten()
+            .filter(|_| self.are_back(silence));
+        let newest = Duration::from_secs(ages.min().copied().unwrap_or(0));
+        (self.age_of(silence.since)).saturating_sub(newest.saturating_sub(ROUNDING))
+    }
+
     fn has_ended(&self, silence: &Silence) -> bool {
-        let is_back = |it: &&Replica| !it.is_late() && it.offset > silence.offset;
+        self.are_back(silence) || self.have_closed(silence)
+    }
+
+    /// Returns true if as many replicas have acknowledged again as before `silence`.
+    fn are_back(&self, silence: &Silence) -> bool {
+        let is_back = |it: &&Replica| it.offset > silence.offset;
         self.replicas.iter().filter(is_back).count() >= silence.replicas
+    }
+
+    /// Returns true if the silent replicas are gone, although the primary cannot have dropped them yet.
+    fn have_closed(&self, silence: &Silence) -> bool {
+        let unsent = self.offset.saturating_sub(silence.acknowledged);
+        let would_keep = |it: LinkLimits| {
+            self.age_of(silence.since) + 2 * ROUNDING < it.time && unsent < it.bytes
+        };
+        !self.has_late_replica() && self.limits.is_some_and(would_keep)
+    }
+
+    fn stored_silence(&self) -> Option<&Silence> {
+        self.record.as_ref()?.silence.as_ref()
     }
 
     /// Returns the silence that is stored, or else the one that begins now.
     fn silence(&self, times: Times) -> Option<Silence> {
-        let is_silent = |it: &&Replica| Duration::from_secs(it.lag) >= times.silence();
+        let delay = (self.limits).map_or(times.silence(), |it| times.silence().min(it.time / 2));
+        let is_silent = |it: &&Replica| Duration::from_secs(it.lag) >= delay;
         // A replica that has attached since is the silent one's replacement.
         let older = |silent: &Replica| match &self.link_ages {
             Some(ages) => ages.iter().filter(|age| **age >= silent.lag).count(),
@@ -227,8 +311,9 @@ impl Replication {
             since: self.server_time.saturating_sub(it.lag.saturating_mul(1000)),
             offset: self.offset,
             replicas: self.counted().count().min(older(it)).max(1),
+            acknowledged: self.counted().map(|it| it.offset).fold(it.offset, u64::min),
         });
-        self.stored().silence.or(found)
+        self.stored_silence().cloned().or(found)
     }
 
     /// Returns the replicas that have not been given up.
@@ -238,7 +323,7 @@ impl Replication {
     }
 
     /// Returns the late replica with the highest `lag`.
-    pub(super) fn most_lagging(&self) -> Option<&Replica> {
+    fn most_lagging(&self) -> Option<&Replica> {
         let late = self.counted().filter(|it| it.is_late());
         late.max_by_key(|it| it.lag)
     }

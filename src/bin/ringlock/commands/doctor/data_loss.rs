@@ -89,7 +89,7 @@ fn check_policy(name: &str, facts: &Facts, report: &mut Report) {
             "when the server is full, {policy} evicts locks or metadata that are in use, and a key then has two holders"
         );
         let remedy = "set maxmemory-policy to allkeys-lru or noeviction";
-        report.warn("evictions", Some(name), detail, remedy);
+        warn_of_policy(name, detail, remedy, report);
     }
 }
 
@@ -108,7 +108,12 @@ pub(crate) fn check_evictions(name: &str, facts: &Facts, report: &mut Report) {
             let detail = format!(
                 "the server has evicted {count} keys, and each eviction stops this node for max_ttl"
             );
-            report.warn(CHECK, Some(name), detail, EVICTION_CHOICES);
+            warn_of_policy(name, detail, EVICTION_CHOICES, report);
         }
     }
+}
+
+fn warn_of_policy(name: &str, detail: String, remedy: &str, report: &mut Report) {
+    report.withdraw_ok("maxmemory-policy", name);
+    report.warn("evictions", Some(name), detail, remedy);
 }

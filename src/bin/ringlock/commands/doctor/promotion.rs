@@ -7,18 +7,29 @@ use super::data_loss;
 use crate::checklist::{PROMOTION as CHECK, Report};
 use crate::cluster::ClusterSnapshot;
 
-pub(super) fn check(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Report) {
-    let members = (snapshot.server_reports.iter()).filter(|it| snapshot.is_member(&it.name));
+pub(super) async fn check(
+    config: &Config,
+    snapshot: &mut ClusterSnapshot<'_>,
+    report: &mut Report,
+) {
     let (mut has_replicas, mut has_doubt) = (false, false);
-    for (name, seen) in members.filter_map(|it| Some((&it.name, it.seen.as_ref().ok()?))) {
-        has_replicas |= seen
-            .facts
-            .info("connected_slaves")
-            .is_some_and(|it| it != "0");
-        if let Some(doubt) = &seen.doubt {
+    for index in 0..snapshot.server_reports.len() {
+        let is_member = snapshot.is_member(&snapshot.server_reports[index].name);
+        let server = &mut snapshot.server_reports[index];
+        let (name, Ok(seen), true) = (&server.name, &mut server.seen, is_member) else {
+            continue;
+        };
+        has_replicas |= (seen.facts.info("connected_slaves")).is_some_and(|it| it != "0");
+        let detail = "the server cannot prove that it is still the primary";
+        let doubt = seen
+            .doubt
+            .as_ref()
+            .map(|it| (detail.into(), it.describe(name)));
+        // The other checks report a server that fails.
+        let risks = seen.inspector.proof_risks(&seen.facts).await;
+        for (detail, remedy) in doubt.into_iter().chain(risks.unwrap_or_default()) {
             has_doubt = true;
-            let detail = "the server cannot prove that it is still the primary";
-            report.warn(CHECK, Some(name), detail, doubt.describe(name));
+            report.warn(CHECK, Some(name), detail, remedy);
         }
     }
     let waits = snapshot.view.as_ref().is_none_or(waits_after_loss);

@@ -132,7 +132,7 @@ fn without_view(config: &Config, snapshot: &ClusterSnapshot<'_>, report: &mut Re
             Init::Wait | Init::Now => report.warn(
                 "view",
                 None,
-                "no node is serving: the cluster is new, or its servers restarted or lost their data",
+                "no node is serving: the cluster is new, or its servers restarted or may have lost locks",
                 "`ringlock init` or the first router that connects bootstraps the cluster; if it has other nodes, list them first, or that creates a second cluster",
             ),
         }

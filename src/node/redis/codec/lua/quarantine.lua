@@ -2,13 +2,13 @@
 -- remembers the highest epoch that it has served or accepted, the document of the latest view (its
 -- own, or the one given), and since when it has been quarantined, under whatever nonces.
 -- KEYS: id, member, counters. ARGV: expected nonce ('' for none), expected
--- view ('' for none), new nonce, incarnation, keys evicted before ('' for none);
+-- view ('' for none), new nonce, incarnation, keys evicted before and history as a replica (each '' for none);
 -- then nothing, or for SEAL the ballot that must be the last one promised ('' for any), or
 -- the epoch and document of a view to store; mark. SEAL needs the stamp of that incarnation.
 -- Replies {mark, answer}: 1; or, where it is not as expected, as STATUS does.
 local member = redis.call('HMGET', KEYS[2], 'nonce', 'inc', 'epoch', 'past', 'since', 'doc', 'doc_epoch', 'promised', 'served', 'next', 'proof')
 local nonce, serving = member[1] or '', redis.call('GET', KEYS[1]) or ''
-local is_late_seal = #ARGV == 7 and (member[2] ~= ARGV[4] or ARGV[6] ~= '' and member[8] ~= ARGV[6])
+local is_late_seal = #ARGV == 8 and (member[2] ~= ARGV[4] or ARGV[7] ~= '' and member[8] ~= ARGV[7])
 if nonce ~= ARGV[1] or serving ~= ARGV[2] or is_late_seal then
   return { ARGV[#ARGV], { serving, nonce, member[2] or '' } }
 end
@@ -21,12 +21,12 @@ end
 local accepted = tonumber(string.match(member[10] or '', '^%d+') or 0)
 local served = math.max(accepted, tonumber(member[3] or 0) or 0, tonumber(member[9] or member[4] or 0) or 0)
 -- Earlier versions bootstrap above `past` alone, so it covers the given view too.
-local past = math.max(served, tonumber(member[4] or 0) or 0, #ARGV == 8 and tonumber(ARGV[6]) or 0)
+local past = math.max(served, tonumber(member[4] or 0) or 0, #ARGV == 9 and tonumber(ARGV[7]) or 0)
 local doc, doc_epoch = member[6], member[3] or member[7] or '0'
 -- The document of a retired node does not list its nonce, and any given view replaces it.
 local is_retired = doc and member[3] and not string.find(doc, '"' .. nonce .. '"', 1, true)
-if #ARGV == 8 and (not doc or is_retired or tonumber(ARGV[6]) > (tonumber(doc_epoch) or 0)) then
-  doc, doc_epoch = ARGV[7], ARGV[6]
+if #ARGV == 9 and (not doc or is_retired or tonumber(ARGV[7]) > (tonumber(doc_epoch) or 0)) then
+  doc, doc_epoch = ARGV[8], ARGV[7]
 end
 if member[1] then
   -- As in ADOPT: these change nothing, and stop a user who could not write the new state.
@@ -36,6 +36,7 @@ end
 redis.call('DEL', KEYS[1], KEYS[2], KEYS[3])
 redis.call('HSET', KEYS[2], 'nonce', ARGV[3], 'inc', ARGV[4], 'since', since)
 if ARGV[5] ~= '' then redis.call('HSET', KEYS[2], 'evicted', ARGV[5]) end
+if ARGV[6] ~= '' then redis.call('HSET', KEYS[2], 'history', ARGV[6]) end
 -- The record of the replicas describes the server, whatever its nonce (Y4).
 if member[11] then redis.call('HSET', KEYS[2], 'proof', member[11]) end
 if doc then redis.call('HSET', KEYS[2], 'doc', doc, 'doc_epoch', doc_epoch) end

@@ -1,0 +1,93 @@
+//! Recognizes a server that was restored from the backup of a node that still runs (C19).
+
+use std::time::Duration;
+
+use super::Server;
+use crate::config::{Config, ConfigError};
+use crate::node::redis::connection::attempt::Attempt;
+use crate::node::redis::connection::exchange::Exchange;
+use crate::node::redis::connection::server_info::Identity;
+use crate::node::redis::connection::stream::Stream;
+use crate::node::redis::resp::encoder::command;
+use crate::node::redis::resp::error_reply::ErrorReply;
+use crate::node::redis::resp::parser::Replies;
+use crate::proto::membership::identity::original_of;
+use crate::proto::membership::view::View;
+use crate::proto::node::message::NodeStatus;
+
+/// A stopped server's address may swallow connections, and the connect has more to do.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Server {
+    /// Refuses this server if it has a member's state, and another server runs at that member's address. Call it before
+    /// any address of a stored `view` is used, if no configured server serves.
+    ///
+    /// # Errors
+    /// [`ConfigError::Conflict`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn check_is_no_copy(
+        &self,
+        config: &Config,
+        view: &View,
+        status: &NodeStatus,
+    ) -> Result<(), ConfigError> {
+        let own = self.address();
+        let Some(member) = original_of(view, &own, status) else {
+            return Ok(());
+        };
+        let node = config.reach_at(&member.name, &member.address);
+        let is_named = config.entries_at_address(&node).next().is_some();
+        let (Ok(Some(original)), false) = (Self::from_config(config, &node), is_named) else {
+            return Ok(());
+        };
+        let attempt = Attempt::until(crate::clock::now() + TIMEOUT);
+        if attempt.limit(self.differs_from(&original, &attempt)).await != Some(Some(true)) {
+            return Ok(());
+        }
+        let keys = ["id", "m", "c"].map(|it| String::from_utf8_lossy(&self.state(it)).into_owned());
+        Err(ConfigError::Conflict {
+            problem: format!(
+                "{own} has a copy of the state of node {}, but another server runs at that node's address {}",
+                member.name, member.address
+            ),
+            remedy: format!(
+                "if it was restored from a backup and is to be a cluster of its own, delete its keys {}; to join the original, use that address; if the node has moved, stop the old server",
+                keys.join(" ")
+            ),
+        })
+    }
+
+    /// Returns true if `other` is another server, without sending it a password. Any server answers an unknown protocol
+    /// version before the login, and counts that rare error.
+    async fn differs_from(&self, other: &Self, attempt: &Attempt) -> Option<bool> {
+        let mut own = Exchange::open(&self.address, attempt).await.ok()?;
+        let before = protocol_errors(&mut own).await?;
+        let located = other.address.locate(attempt).await.ok()?;
+        let target = located.as_ref().unwrap_or(&other.address.target);
+        let stream = Stream::open(target, &other.address, attempt).await.ok()?;
+        let mut anonymous = Exchange::resume(stream, &other.address);
+        let reply = anonymous
+            .ask(|out| command(out, &[b"HELLO", b"0"]), 1)
+            .await
+            .ok()?;
+        let is_counted = ErrorReply::first(&reply)?.code == "NOPROTO";
+        Some(is_counted && protocol_errors(&mut own).await? == before)
+    }
+}
+
+/// Returns the server's count of that error as text, or `None` if it hides such counts.
+async fn protocol_errors(exchange: &mut Exchange<'_>) -> Option<String> {
+    let reply = exchange
+        .ask(|out| command(out, &[b"INFO", b"errorstats"]), 1)
+        .await
+        .ok()?;
+    let mut counts = Identity::default();
+    counts.parse_section(
+        Replies::new(&reply)
+            .bulk()
+            .filter(|it| it.starts_with(b"# Errorstats"))?,
+    );
+    Some(counts.fact("errorstat_NOPROTO").unwrap_or_default().into())
+}

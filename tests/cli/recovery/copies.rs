@@ -1,0 +1,53 @@
+//! A server that was restored from the backup of a running cluster (C19).
+
+use redis::Commands;
+use ringlock_test_support::RedisServer;
+use ringlock_test_support::proxy::{Mode, Proxy};
+
+use crate::support::servers::save;
+use crate::support::testbed::{SHORT, Testbed};
+
+#[test]
+fn a_copy_is_refused_and_its_password_stays_at_home() {
+    let production = Testbed::short(1, 1, 1);
+    let original = &production.servers[0];
+    save(original);
+    let mut copy = RedisServer::start();
+    copy.kill();
+    let backup = |server: &RedisServer| server.directory().join("dump.rdb");
+    std::fs::copy(backup(original), backup(&copy)).unwrap();
+    copy.spawn();
+    copy.set_user("staging", &["on", ">secret", "~*", "&*", "+@all"]);
+    let url = format!(
+        "unix://{}?user=staging&pass=secret",
+        copy.socket().display()
+    );
+    let staging = Testbed::from_servers(vec![copy], 1);
+    staging.configure(&[url], 1, SHORT);
+    let job = ["exec", "billing", "--", "true"];
+    for command in [&job[..], &["status"]] {
+        let run = staging.run(command);
+        assert_ne!(run.code, 0, "{run:?}");
+        assert!(
+            run.stderr
+                .contains("delete its keys ringlock!id ringlock!m ringlock!c"),
+            "{run:?}"
+        );
+    }
+    assert_eq!(original.denied(), [""; 0]);
+    let () = (staging.servers[0].client())
+        .del(&["ringlock!id", "ringlock!m", "ringlock!c"])
+        .unwrap();
+    assert_eq!(staging.run(&job).code, 0);
+}
+
+#[test]
+fn a_restarted_server_is_no_copy_of_itself() {
+    let mut testbed = Testbed::short(1, 1, 1);
+    let tunnel = Proxy::in_mode(testbed.servers[0].socket(), Mode::Pass);
+    save(&testbed.servers[0]);
+    testbed.servers[0].restart();
+    testbed.configure(&[tunnel.url()], 1, SHORT);
+    let run = testbed.run(&["exec", "billing", "--", "true"]);
+    assert_eq!(run.code, 0, "{run:?}");
+}
