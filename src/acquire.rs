@@ -234,7 +234,9 @@ impl Acquire {
                 None => self.leases.defaults.ttl.at_most(longest),
             };
             if rare.has_reserve() {
-                rare.reserve().check(ttl, longest)?;
+                let max_hold = rare.max_hold.unwrap_or(self.leases.defaults.max_hold);
+                let renewable = self.renewal().map_or(Duration::ZERO, |_| max_hold);
+                rare.reserve().check(ttl, longest, renewable)?;
             }
             Ok::<_, Error>((ttl, nodes.node_timeout(ttl)))
         })?;
@@ -428,10 +430,10 @@ impl Acquire {
     /// is released or expires earlier. Use it for a job that is scheduled on several hosts, where
     /// the first host may finish before the last one starts.
     ///
-    /// A release before that time ends the lease for its holder, and the process frees the
-    /// key when the time has passed. If the process ends before, the entries expire: after
-    /// that time by the servers' clocks, or after the ttl if that is longer. More than the
-    /// cluster's `max_ttl` is refused with [`Error::Ttl`].
+    /// After an earlier release the servers free the key at that time, even if the process has exited. They keep an entry for
+    /// at most `max_ttl`, so the lease of a longer time is renewed until the rest fits. [`release`](Guard::release) and
+    /// [`scope`](Self::scope) return only then. After a drop that happens in the background, and a shutdown treats the
+    /// lease as held. Such a time is refused with [`Error::Ttl`] if the lease would not be renewed for that long.
     ///
     /// ```
     /// # use std::time::Duration;

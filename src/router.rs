@@ -610,7 +610,7 @@ impl Router {
     /// found a server dead or restarted, it takes a few more to begin the recovery. Keys that
     /// [`at_least`](Acquire::at_least) or [`grace`](Acquire::grace) keep locked are not waited for,
     /// and do not count against `all_released`. If the process exits before that time is over, they
-    /// stay locked until they expire: after `at_least`, or the TTL plus `grace`, whichever is longer.
+    /// stay locked until they expire.
     ///
     /// A `scope` inside another one is a new acquire, so it fails with `Error::Closed` during the
     /// shutdown.

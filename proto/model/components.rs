@@ -9,6 +9,7 @@ pub(crate) mod fence_ranges;
 pub(crate) mod large_calls;
 pub(crate) mod late_waiters;
 pub(crate) mod many_keys;
+pub(crate) mod minimum_holds;
 pub(crate) mod missing_fences;
 pub(crate) mod own_limits;
 pub(crate) mod permits;

@@ -406,6 +406,17 @@ mod shared_probes {
     }
 }
 
+/// Mutants of the minimum hold time.
+mod minimum_holds {
+    use crate::components::minimum_holds::{LONG_HOLD, Mutant, SHORT_HOLD, is_caught};
+
+    each_is_caught! { Mutant;
+        with_the_expiry_of_the_last_renewal: KeepsExpiry in SHORT_HOLD,
+        with_a_long_hold_ended_at_its_release: EndsAtRelease in LONG_HOLD,
+        with_the_expiry_set_for_a_revoked_lease: ExpiresWhenRevoked in SHORT_HOLD,
+    }
+}
+
 /// Mutants of renewals on a slow server.
 mod slow_replies {
     use crate::components::slow_replies::{Mutant, SLOW_SERVER, STALLED_SERVER, is_caught};

@@ -469,7 +469,8 @@ impl Guard {
         let loss = self.lease.check(now);
         // Emit first, so that this event precedes the next holder's.
         events::released(&self.lease.key, self.fence);
-        (loss, self.lease.leave(now))
+        let is_prolonged = loss.is_none() && self.lease.hold_longer(&self.leases, now);
+        (loss, !is_prolonged && self.lease.leave(now))
     }
 
     /// Ends the lease for this holder at once. In the returned future, the last holder waits for the nodes'
@@ -498,6 +499,9 @@ impl Guard {
             let outcome = self.lifecycle().await_tasks(outcome, limit).await;
             outcome.unwrap_or(Some(ReleaseOutcome::UNANSWERED))
         } else {
+            if lease.read(LeaseState::renewed_until).is_some() {
+                lease.end_signaled().await;
+            }
             None
         };
         // A lease that has ended locally is too late, even if the nodes still had its entries.

@@ -2,6 +2,7 @@
 
 mod confirmation;
 pub(crate) mod ending;
+mod minimum_hold;
 pub(crate) mod operation;
 pub(crate) mod owner_attempt;
 pub(crate) mod release;

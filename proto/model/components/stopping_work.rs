@@ -14,6 +14,7 @@ use ringlock_proto::lease_record::reserve::Reserve;
 use ringlock_proto::lease_record::state::{
     Cleanup, Ending, KeepAlive, LeaseState, Terms, TimerAction,
 };
+use ringlock_proto::membership::proof::confirmation;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::{Reply, Request};
 use ringlock_proto::operation::acquire::Attempt;
@@ -194,7 +195,7 @@ impl Scenario {
         let context = EventContext {
             at: &view,
             now,
-            confirmed_at: self.proven_at(state).unwrap_or(now),
+            confirmed_at: confirmation(&view, self.proven_at(state).unwrap_or(now)),
             is_shared: false,
             random: 0.0,
         };

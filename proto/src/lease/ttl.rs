@@ -40,9 +40,9 @@ pub enum TtlError {
         /// The cluster's max_ttl.
         max: Duration,
     },
-    /// The minimum hold time exceeds `max_ttl`.
+    /// The minimum hold time exceeds `max_ttl`, and the lease would not be renewed for that long.
     #[error(
-        "at_least = {at_least:?} is above max_ttl = {max:?}: shorten it; to run a job once per period, see \"Once every five minutes\" in the guide's Locking page"
+        "at_least = {at_least:?} is above max_ttl = {max:?}: the lease must be renewed for that long, so use keep_alive, without a shorter max_hold"
     )]
     MinHoldTooLong {
         /// The minimum hold time that was refused.

@@ -13,7 +13,7 @@ use crate::time::{Instant, subtract_grace, with_slew_margin};
 #[derive(Clone, Debug, Default)]
 pub struct Reserve {
     /// The minimum hold time, measured from the grant.
-    at_least: Duration,
+    pub(super) at_least: Duration,
     /// The grace period, measured from expiry.
     grace: Duration,
     /// Like `grace`, but it ends when the holder has stopped, and never shortens the lease.
@@ -53,13 +53,14 @@ impl Reserve {
         self.grace.max(self.stop_time.min(room))
     }
 
-    /// Checks that the cluster allows an entry TTL that covers this reserve and a lease of `ttl`.
+    /// Checks that the cluster allows an entry TTL that covers this reserve and a lease of `ttl`, which may be renewed for
+    /// `renewable`.
     ///
     /// # Errors
     /// Fails if the entry TTL would exceed `max`, the cluster's maximum.
-    pub fn check(&self, ttl: Ttl, max: Duration) -> Result<(), TtlError> {
+    pub fn check(&self, ttl: Ttl, max: Duration, renewable: Duration) -> Result<(), TtlError> {
         let at_least = self.at_least;
-        if at_least > max {
+        if at_least > max.max(renewable) {
             return Err(TtlError::MinHoldTooLong { at_least, max });
         }
         Ttl::new(ttl.get().saturating_add(self.grace), max).map(drop)
@@ -141,7 +142,7 @@ mod tests {
         let second = Duration::from_secs(1);
         for (at_least, grace) in [(0, 0), (60, 0), (0, 50), (60, 50), (5, 1)] {
             let reserve = Reserve::new(at_least * second, grace * second);
-            assert_eq!(reserve.check(ttl, max), Ok(()));
+            assert_eq!(reserve.check(ttl, max, Duration::ZERO), Ok(()));
             let entries = reserve.first_ttl(ttl, max);
             let exact = valid_until(t0, ttl.get());
             let end = reserve.end_of_lease(exact, valid_until(t0, entries.get()));

@@ -211,6 +211,25 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         self.terms.reserve.as_ref()?.until
     }
 
+    /// Returns until when the lease must be renewed, so that the rest of its minimum hold time fits into `max_ttl` (R8).
+    #[inline]
+    pub fn renewed_until(&self) -> Option<Instant> {
+        let at_least = self.terms.reserve.as_ref()?.at_least;
+        Some(self.granted_at() + at_least.checked_sub(self.base().at.view().max_ttl())?)
+    }
+
+    /// Returns how long the entries of a lease must last that its holder has released in time (R8).
+    pub fn rest_of_hold(&self, now: Instant) -> Option<Duration> {
+        let until = self
+            .kept_until()
+            .filter(|_| self.ended == Some(Loss::Released))?;
+        Some(
+            until
+                .saturating_since(now)
+                .min(self.base().at.view().max_ttl()),
+        )
+    }
+
     /// Returns true if the entries of a lost lease are kept because its holder may still work (R7).
     #[inline]
     pub fn awaits_holder(&self) -> bool {

@@ -201,6 +201,9 @@ impl LockTable {
             // N7: no view check. Deleting the caller's own entry is always safe, and refusing would
             // leave the key locked after a view change.
             Request::Release { key, token } => self.release(now, key, token),
+            Request::Expire { key, token, after } => {
+                (self.entry(now, key)).map_or(Reply::Missing, |it| it.end_at(token, now + *after))
+            }
             Request::Inspect { view, key } => self.if_serving(*view, |table| {
                 Reply::Holder(table.entry(now, key).map(|entry| entry.current_holder(now)))
             }),

@@ -236,6 +236,15 @@ pub enum Request {
         /// The holder's token.
         token: Token,
     },
+    /// Like `Release`, but the entry ends only `after` this time, whatever its expiry was.
+    Expire {
+        /// The locked key.
+        key: Key,
+        /// The holder's token.
+        token: Token,
+        /// The entry's new TTL.
+        after: Duration,
+    },
     /// Report who holds `key`, under exactly this view.
     Inspect {
         /// The view by which the client chose this node.
@@ -335,6 +344,7 @@ impl Request {
             Self::Acquire { key, .. }
             | Self::Extend { key, .. }
             | Self::Release { key, .. }
+            | Self::Expire { key, .. }
             | Self::Inspect { key, .. } => Some(key),
             Self::AcquireAny(any) => Some(&any.key),
             Self::Swap(swap) => Some(&swap.key),

@@ -65,7 +65,7 @@ enum Command {
     Ring(ring::Options),
     Locks(locks::Options),
     Release(release::Options),
-    #[command(after_help = fold(&exit_codes(), &Term::stdout()))]
+    #[command(after_help = fold(exec::EXIT_CODES, &Term::stdout()))]
     Exec(Box<exec::Options>),
     Elect(Box<elect::Options>),
     Status(status::Options),
@@ -75,15 +75,15 @@ enum Command {
     Bench(bench::Options),
     Completions(completions::Options),
     Man(man::Options),
-    /// Internal helper for exec: kills the command if exec dies.
-    #[command(name = exec::supervisor::SUPERVISOR, hide = true)]
-    ExecSupervisor(exec::supervisor::Options),
     /// Internal helper for exec: replaces itself with the command.
     #[command(name = exec::supervisor::COMMAND, hide = true)]
     ExecProgram(exec::supervisor::CommandOptions),
 }
 
 fn main() -> ExitCode {
+    if std::env::args_os().eq([exec::supervisor::SUPERVISOR]) {
+        return exec::supervisor::run().unwrap_or(ExitCode::FAILURE);
+    }
     let matches = help::with_groups(Cli::command()).try_get_matches();
     let mut cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
@@ -104,7 +104,6 @@ fn main() -> ExitCode {
         Command::Bench(options) => bench::run::<Cli>(&options, cli.source, output),
         Command::Completions(options) => completions::run::<Cli>(options, output),
         Command::Man(options) => man::run::<Cli>(&options, output),
-        Command::ExecSupervisor(options) => exec::supervisor::run(&options).map_err(Failure::from),
         Command::ExecProgram(options) => {
             exec::supervisor::become_command(&options).map_err(Failure::from)
         }
@@ -174,7 +173,6 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             | Command::Bench(_)
             | Command::Completions(_)
             | Command::Man(_)
-            | Command::ExecSupervisor(_)
             | Command::ExecProgram(_) => Ok(ExitCode::SUCCESS),
         }
     })

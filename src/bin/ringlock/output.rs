@@ -96,7 +96,7 @@ pub(crate) fn exit_codes() -> String {
     for (exit, meaning) in EXITS {
         let _ = write!(text, "\n  {}  {meaning}", exit as u8);
     }
-    text + "\n\nexec otherwise exits with the command's own code, or with 128 + signal if a signal killed it. Its options --conflict-exit-code, --lost-exit-code and --failed-exit-code replace 6, 7 and 3 if the command itself uses those codes."
+    text + "\n\nexec otherwise ends as its command did; see `ringlock exec --help`."
 }
 
 impl From<Exit> for ExitCode {

@@ -156,7 +156,10 @@ impl Lease {
             }
             // R5, R7: releasing now would cut the minimum hold time or grace period short, or let
             // the next holder in while this one still works.
-            Cleanup::KeptUntil(until) => LapseTimer::start(self, until),
+            Cleanup::KeptUntil(until) => {
+                self.expire_entries(now);
+                LapseTimer::start(self, until);
+            }
             // H1: a release would let a third client take the key before the adopter.
             Cleanup::HandedOver => {
                 if let Some(retained) = &self.retained {

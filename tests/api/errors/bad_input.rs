@@ -942,7 +942,12 @@ async fn long_times_lead_to_the_right_call_even_from_main() {
         format!("{error:?}").contains("`scope` or `keep_alive`"),
         "{error:?}"
     );
-    let error = router.acquire("job").at_least(long).await.unwrap_err();
+    let error = router
+        .acquire("job")
+        .ttl(long / 60)
+        .at_least(long)
+        .await
+        .unwrap_err();
     assert!(
         matches!(error, Error::Ttl(TtlError::MinHoldTooLong { .. })),
         "{error:?}"

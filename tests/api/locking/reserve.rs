@@ -115,7 +115,8 @@ async fn what_the_cluster_does_not_grant_is_refused() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;
     for acquire in [
-        router.acquire(KEY).at_least(2 * LONG),
+        router.acquire(KEY).ttl(LONG).at_least(2 * LONG),
+        router.acquire(KEY).max_hold(LONG).at_least(2 * LONG),
         router.acquire(KEY).ttl(LONG).grace(LONG),
         router.acquire(KEY).grace(Duration::MAX),
     ] {
@@ -123,4 +124,50 @@ async fn what_the_cluster_does_not_grant_is_refused() {
         assert!(matches!(refused, Error::Ttl(_)), "{refused}");
     }
     assert!(router.acquire(KEY).ttl(LONG).grace(LONG / 2).await.is_ok());
+}
+
+#[tokio::test]
+async fn the_servers_free_the_key_at_its_minimum_hold_time() {
+    for arm in ARMS {
+        for (replicas, is_shared) in [(1, false), (3, false), (1, true)] {
+            let cluster = Cluster::start(arm, 3);
+            let builder = cluster
+                .builder()
+                .replicas(replicas)
+                .configure(|it| it.router.shared_leases = true);
+            let router = builder.connect().await.unwrap();
+            let call = router.acquire(KEY).ttl(LONG).at_least(TEST_TIMEOUT);
+            let guard = if is_shared { call.shared() } else { call }.await.unwrap();
+            guard.release().await.unwrap();
+            assert!(router.drained().await);
+            let left = remaining(&router).await;
+            assert!(
+                left <= TEST_TIMEOUT + ROUNDING_MARGIN && left > MARGIN,
+                "{arm:?}: {left:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_minimum_hold_time_beyond_max_ttl_is_renewed_until_the_rest_fits() {
+    let (max_ttl, least) = (2 * MARGIN, 5 * MARGIN);
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let connect = || {
+        cluster
+            .builder()
+            .ttl(max_ttl)
+            .configure(|it| it.router.max_ttl = max_ttl)
+            .connect()
+    };
+    let (router, other, started) = (connect().await.unwrap(), connect().await.unwrap(), now());
+    drop(router.acquire("dropped").at_least(least).await.unwrap());
+    let guard = router.acquire(KEY).at_least(least).await.unwrap();
+    assert_eq!(guard.release().await.unwrap(), Released::InTime);
+    assert!(now() >= started + (least - max_ttl) && router.shutdown().await);
+    for key in [KEY, "dropped"] {
+        assert!(other.try_acquire(key).await.unwrap_err().is_contention());
+    }
+    drop(other.acquire(KEY).await.unwrap());
+    assert!(now() + ROUNDING_MARGIN >= started + least);
 }

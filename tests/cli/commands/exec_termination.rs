@@ -57,18 +57,22 @@ fn is_dead(pid: Pid) -> bool {
 
 /// The child of `exec` that is the parent of the command.
 fn supervisor(job: &Job) -> Pid {
-    only_child(Pid::from_child(&job.child))
+    children(Pid::from_child(&job.child))[0]
+}
+
+/// Returns the children of `parent`, oldest first.
+fn children(parent: Pid) -> Vec<Pid> {
+    let pid = parent.as_raw_nonzero();
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
+    let pids = children.split_whitespace().map(|pid| pid.parse().unwrap());
+    pids.map(|pid| Pid::from_raw(pid).unwrap()).collect()
 }
 
 fn only_child(parent: Pid) -> Pid {
-    let pid = parent.as_raw_nonzero();
-    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
-    let only: Vec<i32> = children
-        .split_whitespace()
-        .map(|pid| pid.parse().unwrap())
-        .collect();
-    assert_eq!(only.len(), 1, "{children}");
-    Pid::from_raw(only[0]).unwrap()
+    let [child] = children(parent)[..] else {
+        panic!("not one child")
+    };
+    child
 }
 
 /// Runs the next holder; returns when it had the lock.
@@ -254,7 +258,7 @@ fn after_any_signal_the_lock_is_kept_until_the_descendants_have_ended() {
     let testbed = Testbed::new(1, 1);
     testbed.init();
     let file = testbed.folder.path().join("beats");
-    let step = format!("trap \"\" HUP USR1; echo ready; {}", beats(&file));
+    let step = format!("trap \"\" TERM; echo ready; {}", beats(&file));
     for (signal, shell) in [
         (Signal::HUP, ""),
         (Signal::USR1, "trap 'exit 0' USR1;"),

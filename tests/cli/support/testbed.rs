@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, ChildStderr, Command, Output, Stdio};
 
@@ -190,8 +191,13 @@ impl Job {
         if is_reported {
             drop(stdin);
         }
+        let status = self.child.wait().unwrap();
         let mut run = Run {
-            code: self.child.wait().unwrap().code().expect("an exit code"),
+            // As a shell reports it.
+            code: status
+                .code()
+                .or(status.signal().map(|it| 128 + it))
+                .unwrap(),
             stdout: String::new(),
             stderr: String::new(),
         };

@@ -176,6 +176,13 @@ impl Generator {
         }
     }
 
+    fn release(&mut self, key: Key, token: Token, ttl: Ttl) -> Request {
+        match self.pick(&[None, None, None, Some(ttl.get())]) {
+            Some(after) => Request::Expire { key, token, after },
+            None => Request::Release { key, token },
+        }
+    }
+
     /// A request, usually one that fits the node's state.
     pub(super) fn request(&mut self, status: &NodeStatus) -> Request {
         let key_index = self.rng.random_range(0..self.keys);
@@ -209,7 +216,7 @@ impl Generator {
                 floor,
                 if_missing: self.pick(&[IfMissing::Recreate, IfMissing::Report]),
             },
-            60..76 => Request::Release { key, token },
+            60..76 => self.release(key, token, ttl),
             76..78 => Request::Inspect { view, key },
             78..80 => Request::Status,
             80..81 => Request::PriorState,

@@ -174,6 +174,21 @@ impl Entry {
         }
     }
 
+    /// Makes the token's hold end at `end`.
+    pub(super) fn end_at(&mut self, token: &Token, end: Instant) -> Reply {
+        match self {
+            Self::Exclusive(hold) if hold.token.is_of_holder(token) => hold.expires = Some(end),
+            Self::Exclusive(_) => return Reply::Foreign,
+            Self::Shared(readers) => {
+                if !(token.mode().is_shared() && readers.leave(token)) {
+                    return Reply::Missing;
+                }
+                readers.join(token, end);
+            }
+        }
+        Reply::Released
+    }
+
     /// Releases the token's hold. Returns the reply, and whether the entry should be deleted.
     pub(super) fn release(&mut self, token: &Token) -> (Reply, bool) {
         match self {

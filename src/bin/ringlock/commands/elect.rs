@@ -17,7 +17,8 @@ use crate::output::Exit;
 /// This differs from exec in two ways. There is no time limit on waiting for the lock or on holding
 /// it. And if the lock is lost, ringlock stops the command, waits to be elected again, and restarts
 /// it. Only after a forced release can the next leader start before the command has stopped. When the command exits on its own, or
-/// after SIGTERM, SIGINT or SIGQUIT, ringlock exits too. While the cluster is unreachable, it keeps
+/// after SIGTERM, SIGINT or SIGQUIT, ringlock exits too. A candidate that is waiting ignores the signals of a reload: SIGHUP, SIGUSR1 and
+/// SIGUSR2. While the cluster is unreachable, it keeps
 /// trying, and warns on standard error in every output format.
 ///
 /// RINGLOCK_FENCE holds the term number, which increases with every term. `ringlock locks --key
@@ -45,8 +46,8 @@ pub(crate) struct Options {
     #[arg(long, default_value = "TERM", value_parser = signal_by_name)]
     signal: Signal,
 
-    /// How long the command has to exit after --signal or SIGTERM before it is killed. The default is
-    /// 10s, but once the term has ended only the lock delay and 5% of the TTL: usually 3.5s. A time that you
+    /// How long the job has to exit after --signal or SIGTERM before it is killed. By default the command has no limit after SIGTERM.
+    /// Otherwise it is 10s, but once the term has ended only the lock delay and 5% of the TTL: usually 3.5s. A time that you
     /// give sets the lock delay too. The command is always killed within max_ttl of the last renewal.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     grace: Option<Duration>,

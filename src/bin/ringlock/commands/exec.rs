@@ -9,11 +9,12 @@ mod signals;
 pub(crate) mod supervisor;
 mod tree;
 mod wire;
+mod witness;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use held::Held;
@@ -24,16 +25,24 @@ use ringlock::{Config, Error, Init, Loss, Released, Router};
 use rustix::process::Signal;
 use serde::Serialize;
 pub(crate) use signals::signal_by_name;
-use signals::{Signals, killed_by};
+use signals::{Signals, asks_to_stop, killed_by};
 
 use crate::cluster::IN_MEMORY;
 use crate::config_source::ConfigSource;
 use crate::connection::connect_for;
 use crate::init_policy;
 use crate::key_text::KeyText;
-use crate::output::{Exit, Failure, Output, printable};
+use crate::output::{Exit, Failure, Output, printable, span};
 
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+
+pub(crate) const EXIT_CODES: &str = "Exit codes, if not the command's own, or 128 + the signal that killed it:
+  2  invalid command line, configuration or key
+  3  another failure, such as an unreachable node (--failed-exit-code)
+  6  other clients held the key for the whole wait, and the command was not run (--conflict-exit-code)
+  7  the lock was lost while the command ran (--lost-exit-code)
+  126  the command is not executable
+  127  the command does not exist";
 
 /// How long a deposed leader holds back, so that a waiting candidate gets the key that it has released.
 const NEXT_TERM_DELAY: Duration = Duration::from_millis(250);
@@ -44,22 +53,25 @@ const NEXT_TERM_DELAY: Duration = Duration::from_millis(250);
 /// --permits, it holds a semaphore permit instead of a lock, and receives the permit number in
 /// RINGLOCK_SLOT. The executable is looked up before the lock is acquired.
 ///
-/// SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the command; signals that
-/// are ignored when ringlock starts stay ignored. After SIGTERM the command has --grace to exit, and is
-/// then killed. If the lock is lost, the command receives --signal, and is killed before the key can
-/// be granted again, unless the key was released by force. After any signal but the command's own
-/// SIGPIPE, ringlock keeps the lock until the command's descendants have ended too, and kills them
-/// after --grace.
+/// (1) The job is the command and all of its descendants, except daemons. A daemon has its own session, and had lost its
+/// parent a second before the job was stopped. So a step under `su -c` belongs to the job, and a database that it has
+/// started does not. A command that exits by itself leaves its background processes alone.
 ///
-/// If ringlock is killed, the command and its descendants are killed immediately. If ringlock is
-/// suspended, the command receives --signal when the lease expires. A process that started its own
-/// session is not affected; one that runs as another user cannot be signaled. On systems other than
-/// Linux, only the command's process group is tracked.
+/// (2) While the lock is held, the command gets each INT, TERM, HUP, QUIT, USR1 and USR2 once, as it would without
+/// ringlock. After TERM it may take as long as it needs, unless you give --grace. If a signal ends it, the rest of the job
+/// gets TERM, and KILL after the grace period. ringlock keeps the lock until then, and ends as the command did.
 ///
-/// In a session with a terminal, the command stays in ringlock's process group: it can use the
-/// terminal, and Ctrl-C, Ctrl-Z, fg and bg work. A suspended job keeps its lock for the TTL.
-/// Without a terminal, the command leads its own process group, and every signal is sent to that
-/// group.
+/// (3) If the lock is lost, or ringlock is suspended until it expires, the whole job gets --signal, and is killed before the
+/// key can be granted again. If ringlock is killed, even by its name or the job's, the job is killed at once.
+///
+/// (4) The key stays locked for --at-least, and is then free, even if ringlock has exited. If more than max_ttl of that time
+/// is left when the command ends, ringlock stays until it is not.
+///
+/// No wrapper can stop a process of another user (sudo), work that the job has handed to a service (docker, ssh), or the job
+/// of a key that was released by force in time. If ringlock and its helper `lease-keeper` are killed together, only the command dies. On
+/// systems other than Linux, the job is only the command's process group.
+///
+/// With a terminal, the command stays in ringlock's process group, so Ctrl-C, Ctrl-Z, fg and bg work. Without one, it leads its own.
 ///
 /// With --json, the command's stdout is redirected to stderr, and the JSON document reports how the
 /// command exited.
@@ -118,7 +130,7 @@ pub(crate) struct Options {
     pub(crate) max_hold: Option<Duration>,
 
     /// The minimum hold time, even if the command exits earlier. Use it for a job that several
-    /// hosts start at about the same time.
+    /// hosts start at about the same time: 20s under cron, and 90s under systemd timers.
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "permits")]
     pub(crate) at_least: Option<Duration>,
 
@@ -135,8 +147,8 @@ pub(crate) struct Options {
     #[arg(long, default_value = "TERM", value_parser = signal_by_name)]
     pub(crate) signal: Signal,
 
-    /// How long the command has to exit after --signal or SIGTERM before it is killed. The default is
-    /// 10s, but once the lease has ended only the lock delay and 5% of the TTL: usually 3.5s. A time that you
+    /// How long the job has to exit after --signal or SIGTERM before it is killed. By default the command has no limit after SIGTERM.
+    /// Otherwise it is 10s, but once the lease has ended only the lock delay and 5% of the TTL: usually 3.5s. A time that you
     /// give sets the lock delay too. The command is always killed within max_ttl of the last renewal.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
@@ -174,11 +186,6 @@ impl Options {
     fn key(&self) -> &OsStr {
         let key = self.key.as_ref().or(self.permits.as_ref());
         key.map(OsString::as_os_str).unwrap_or_default()
-    }
-
-    /// How long the command has to exit while the key is still locked.
-    fn grace(&self) -> Duration {
-        self.grace.unwrap_or(DEFAULT_GRACE)
     }
 }
 
@@ -262,13 +269,25 @@ async fn attempt(
     let mut signals = Signals::listen(stops)?;
     // Do the fallible setup before acquiring the lock.
     let mut supervisor = Supervisor::spawn(options, is_group, output)?;
+    // A HUP that has taken the terminal away is no reload.
+    let is_reload = |signal| {
+        options.run_mode == RunMode::Terms && !asks_to_stop(signal) && (is_group || has_terminal())
+    };
     let router = tokio::select! {
         router = connect_for(wait, config, init_command, output) => router?,
-        signal = signals.end() => return Ok(ExitCode::from(killed_by(signal.as_raw()))),
+        signal = signals.end(is_reload) => return Ok(interrupted(&signals, signal)),
     };
     loop {
         let times = Times::new(options, &defaults, router.view().max_ttl());
-        let turn = run_round(options, times, &router, supervisor, &mut signals, output).await;
+        let turn = run_round(
+            options,
+            times,
+            &router,
+            supervisor,
+            (&mut signals, &is_reload),
+            output,
+        )
+        .await;
         let is_next = options.run_mode == RunMode::Terms && !signals.exit_requested();
         if let Ok(RoundOutcome::Over { granted, lost, .. }) = &turn
             && let Some(lost) = lost.as_ref().filter(|_| is_next)
@@ -283,12 +302,22 @@ async fn attempt(
         }
         // Release any entries left by the attempts before the process exits.
         return match shut_down(router, turn, &mut signals).await? {
-            RoundOutcome::Signalled(signal) => Ok(ExitCode::from(killed_by(signal.as_raw()))),
+            RoundOutcome::Signalled(signal) => Ok(interrupted(&signals, signal)),
             RoundOutcome::Over { granted, end, lost } => {
-                report(options, granted, end, lost, max_hold, output)
+                let code = report(options, granted, end, lost, max_hold, output)?;
+                if let End::Signal(number) = end {
+                    signals.end_by(number);
+                }
+                Ok(code)
             }
         };
     }
+}
+
+/// Ends this process by `signal`, or else returns the code that stands for it.
+fn interrupted(signals: &Signals, signal: Signal) -> ExitCode {
+    signals.end_by(signal.as_raw());
+    ExitCode::from(killed_by(signal.as_raw()))
 }
 
 /// Shuts the router down. After a failed call that can include the start of a failover, which a signal ends.
@@ -301,7 +330,7 @@ async fn shut_down(
     if turn.is_err() {
         tokio::select! {
             _ = &mut shutdown => return turn,
-            signal = signals.end() => turn = Ok(RoundOutcome::Signalled(signal)),
+            signal = signals.end(|_| false) => turn = Ok(RoundOutcome::Signalled(signal)),
         }
     }
     router.hurry_shutdown();
@@ -327,19 +356,33 @@ async fn run_round(
     times: Times,
     router: &Router,
     supervisor: Supervisor,
-    signals: &mut Signals,
+    (signals, is_reload): (&mut Signals, &impl Fn(Signal) -> bool),
     output: Output,
 ) -> Result<RoundOutcome, Failure> {
     let guard = tokio::select! {
         locked = lock(options, times, router) => locked?,
         never = report_outages(options, router, output), if options.run_mode == RunMode::Terms => match never {},
-        signal = signals.end() => return Ok(RoundOutcome::Signalled(signal)),
+        signal = signals.end(is_reload) => return Ok(RoundOutcome::Signalled(signal)),
     };
-    let granted = (guard.fence(), guard.slot());
+    let (granted, granted_at) = ((guard.fence(), guard.slot()), Instant::now());
     let outcome = match supervisor.start(&guard) {
         Ok(job) => job.finish(&guard, options, signals).await,
         Err(failure) => Err(failure),
     };
+    let rest = (options.at_least.unwrap_or_default()).saturating_sub(granted_at.elapsed());
+    let stay = rest.saturating_sub(router.view().max_ttl());
+    if let (Ok((end, None)), false) = (&outcome, stay.is_zero()) {
+        let (end, lost) = (*end, None);
+        // After a stop, the key lasts only for the lease.
+        if !signals.exit_requested() {
+            output.note(&format!("the command has ended; renewing the lock for another {}, because --at-least exceeds max_ttl", span(stay)));
+            tokio::select! {
+                _ = guard.release() => {}
+                _ = signals.end(|_| false) => {}
+            }
+        }
+        return Ok(RoundOutcome::Over { granted, end, lost });
+    }
     let (end, lost) = release(guard, outcome).await?;
     Ok(RoundOutcome::Over { granted, end, lost })
 }

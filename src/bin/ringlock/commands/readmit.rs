@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use self::recovery::{POLL_INTERVAL, Recovery};
 use crate::change_run::{ChangeOptions, change_failure};
-use crate::cluster::{Cluster, State};
+use crate::cluster::{Cluster, Inspection, State};
 use crate::config_source::ConfigSource;
 use crate::connection::{connect, refuse_memory, warn_if_outdated};
 use crate::init_policy;
@@ -67,9 +67,9 @@ struct Readmitted {
     /// Whether the command should also move keys, as a router would.
     #[serde(skip)]
     has_failover: bool,
-    /// Whether a named node lacks a proof, even if it grants locks.
+    /// Whether a named node lacks a proof or its last replica, even if it grants locks.
     #[serde(skip)]
-    has_doubt: bool,
+    gives_up_replica: bool,
 }
 
 #[derive(Serialize)]
@@ -123,7 +123,7 @@ async fn readmit(
     if source.is_file() && may_bootstrap && !has_connected {
         warn_if_outdated(config.clone(), output).await;
     }
-    if first.out.is_empty() && !first.has_failover && !first.has_doubt {
+    if first.out.is_empty() && !first.has_failover && !first.gives_up_replica {
         return Ok(first);
     }
     let before: Vec<String> = first.out.iter().map(|out| out.node.clone()).collect();
@@ -180,8 +180,13 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
         view: view.id().to_string(),
         readmitted: Vec::new(),
         has_failover: view.topology().failover() && options.nodes.is_empty(),
-        has_doubt: snapshot.server_reports.iter().any(|it| {
-            options.nodes.contains(&it.name) && it.seen.as_ref().is_ok_and(|it| it.doubt.is_some())
+        gives_up_replica: snapshot.server_reports.iter().any(|it| {
+            let lacks_replica = |it: &Inspection<'_>| {
+                let has_left =
+                    it.facts.info("connected_slaves") == Some("0") && it.facts.is_replicated();
+                it.doubt.is_some() || has_left
+            };
+            options.nodes.contains(&it.name) && it.seen.as_ref().is_ok_and(lacks_replica)
         }),
         unrecorded_moves: snapshot.unrecorded_moves(),
         settled_in: settled_in.filter(|_| out.iter().all(only_settles)),
@@ -218,7 +223,7 @@ async fn wait(
     let mut interrupts = Interrupts::listen()?;
     let mut reporter = ProgressReporter::new(output);
     let readmit = async {
-        if reported.settled_in.is_none() || reported.has_failover || reported.has_doubt {
+        if reported.settled_in.is_none() || reported.has_failover || reported.gives_up_replica {
             let router = connect(config.clone()).await?;
             let rebalancer = options.change_options.apply_to(router.rebalancer());
             let watch = |progress: &Progress| reporter.readmission(progress);

@@ -43,7 +43,7 @@ pub(crate) fn control(
             .ok_or_else(|| malformed_reply("PAST")),
         Request::Prepare { .. } => prepared(reply, incarnation),
         Request::Accept { .. } => accepted(reply, incarnation),
-        Request::Release { .. } => {
+        Request::Release { .. } | Request::Expire { .. } => {
             released(&mut Replies::new(reply)).unwrap_or_else(|| Err(malformed_reply("RELEASE")))
         }
         _ => compared_and_set(reply, incarnation),

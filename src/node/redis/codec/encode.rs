@@ -302,6 +302,15 @@ impl Dialect {
                 document,
                 nonce,
             } => self.adopt(*view, document, nonce, reply_mark, out),
+            Request::Expire { key, token, after } => {
+                let name = [&*self.key_prefix, key.as_bytes()].concat();
+                let millis = after.as_micros().div_ceil(1000).to_string();
+                call(
+                    Script::Expire,
+                    &[&name],
+                    &[&token.stored(), millis.as_bytes()],
+                );
+            }
             Request::Restamp { expected } => {
                 let arguments = [expected.as_bytes(), incarnation];
                 call(Script::Restamp, &[id, member], &arguments);

@@ -69,10 +69,11 @@ pub(crate) enum Script {
     Identity,
     Timers,
     Proof,
+    Expire,
 }
 
 impl Script {
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 19] = [
         Self::Acquire,
         Self::Extend,
         Self::Release,
@@ -91,6 +92,7 @@ impl Script {
         Self::Identity,
         Self::Timers,
         Self::Proof,
+        Self::Expire,
     ];
 
     /// Returns the script for `request`, or `None` if it is a plain command.
@@ -104,6 +106,7 @@ impl Script {
                 Self::ReleaseAny
             }
             Request::Release { .. } => Self::Release,
+            Request::Expire { .. } => Self::Expire,
             Request::Status => Self::Status,
             Request::PriorState => Self::PriorState,
             Request::Timers { .. } => Self::Timers,
@@ -125,6 +128,10 @@ impl Script {
             Self::Extend => include_str!("lua/extend.lua"),
             Self::Release => include_str!("lua/release.lua"),
             Self::ReleaseAny => include_str!("lua/release_any.lua"),
+            Self::Expire => concat!(
+                include_str!("lua/readers.lua"),
+                include_str!("lua/expire.lua")
+            ),
             Self::Status => include_str!("lua/status.lua"),
             Self::PriorState => include_str!("lua/past.lua"),
             Self::Ask => concat!(include_str!("lua/readers.lua"), include_str!("lua/ask.lua")),

@@ -111,6 +111,11 @@ impl Facts {
         ]
     }
 
+    /// Returns true if the server has had a replica since its start.
+    pub fn is_replicated(&self) -> bool {
+        self.identity.is_replicated()
+    }
+
     /// Checks that the server's INFO is consistent with `durable = true`, the operator's guarantee
     /// that every write survives a restart.
     ///

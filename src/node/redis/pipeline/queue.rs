@@ -121,7 +121,7 @@ impl Queue {
             {
                 Line::Ordinary
             }
-            Request::Release { .. } => Line::Releases,
+            Request::Release { .. } | Request::Expire { .. } => Line::Releases,
             Request::Extend { .. } => Line::Extends,
             // Callers can send any number of these, which must not delay a renewal.
             Request::Inspect { .. } => Line::Ordinary,

@@ -1,18 +1,16 @@
 //! The `exec` side of a command that runs under a supervisor process.
 
+use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpgrp, kill_process, kill_process_group, test_kill_process,
-    test_kill_process_group,
-};
-use tokio::process::{Child, Command};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -20,8 +18,10 @@ use super::Options;
 use super::held::Held;
 use super::program::refuse;
 use super::signals::Signals;
-use super::supervisor::{SUPERVISOR, this_program};
+use super::supervisor::{self, SUPERVISOR, this_program};
+use super::tree::descendants;
 use super::wire::{Frame, queue, send_with_fd};
+use super::witness::Witness;
 use crate::output::{Exit, Failure, Output};
 
 /// The maximum and minimum interval between lease deadline updates to the supervisor.
@@ -29,6 +29,9 @@ const DEADLINE_UPDATE_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Durati
 
 /// How often to check whether a killed command is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long a signal waits, to see whether its sender goes on to the other processes.
+const FORWARDING_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns true if this process has a controlling terminal, even if stdin is redirected.
 pub(super) fn has_terminal() -> bool {
@@ -44,9 +47,9 @@ pub(super) enum End {
 
 /// A supervisor that has not started its command yet.
 pub(super) struct Supervisor {
-    child: Child,
     socket: UnixStream,
     is_group: bool,
+    witness: Option<Witness>,
 }
 
 impl Supervisor {
@@ -60,35 +63,34 @@ impl Supervisor {
         is_group: bool,
         output: Output,
     ) -> Result<Self, Failure> {
-        let (socket, other) = UnixStream::pair()?;
-        let group = if is_group {
-            0
-        } else {
-            getpgrp().as_raw_nonzero().get()
-        };
-        let grace = u64::try_from(options.grace().as_millis()).unwrap_or(u64::MAX);
-        let mut command = Command::from(this_program()?);
-        command
-            .arg(SUPERVISOR)
-            .args(["--group", &group.to_string()])
-            .args(["--signal", &options.signal.as_raw().to_string()])
-            .args(["--grace", &grace.to_string(), "--"])
-            .args(&options.command)
-            .env("RINGLOCK_KEY", options.key())
-            .stdin(OwnedFd::from(other))
-            // Keep the supervisor safe from signals that kill or stop this process's group.
-            .process_group(0);
+        let (mut socket, other) = UnixStream::pair()?;
+        // If the supervisor dies, this process inherits the job.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+        let mut command = this_program()?;
+        command.arg0(SUPERVISOR).env("RINGLOCK_KEY", options.key());
         if output.is_structured() {
             command.stdout(Stdio::from(std::io::stderr()));
         }
-        let child = command.spawn().map_err(|error| {
-            let message = format!("cannot start the command's supervisor: {error}");
-            Failure::new(Exit::Failed, message)
-        })?;
+        command
+            .stdin(OwnedFd::from(other))
+            .spawn()
+            .map_err(|error| {
+                let message = format!("cannot start the command's supervisor: {error}");
+                Failure::new(Exit::Failed, message)
+            })?;
+        drop(command);
+        let orders = supervisor::Options {
+            is_group,
+            signal: options.signal.as_raw(),
+            grace: options.grace,
+            command: options.command.clone(),
+        };
+        orders.write(&mut socket)?;
         Ok(Self {
-            child,
             socket,
             is_group,
+            witness: Witness::spawn().ok(),
         })
     }
 
@@ -105,6 +107,7 @@ impl Supervisor {
             supervisor: self,
             frames,
             pid: None,
+            pending: VecDeque::new(),
         })
     }
 }
@@ -115,6 +118,8 @@ pub(super) struct Job {
     frames: mpsc::Receiver<Frame>,
     /// The process id of the command, once it is known.
     pid: Option<Pid>,
+    /// The signals that are yet to be forwarded, and when.
+    pending: VecDeque<(Instant, Signal)>,
 }
 
 impl Job {
@@ -131,6 +136,7 @@ impl Job {
         let mut lapsed = None;
         let mut report_at = Instant::now();
         let end = loop {
+            let forward_at = self.pending.front().map(|it| it.0);
             tokio::select! {
                 biased;
                 frame = self.frames.recv() => match frame {
@@ -150,7 +156,8 @@ impl Job {
                     self.report(Frame::StopBy(held.stop_by()));
                     self.report(Frame::End(options.signal.as_raw()));
                 }
-                signal = signals.next() => self.forward_signal(signal),
+                signal = signals.next() => self.pending.push_back((Instant::now() + FORWARDING_DELAY, signal)),
+                () = sleep_until(forward_at.unwrap_or(report_at)), if forward_at.is_some() => self.forward_next(),
                 () = sleep_until(report_at), if loss.is_none() => {
                     let [longest, shortest] = DEADLINE_UPDATE_INTERVALS;
                     // Send four updates within the remaining validity, however late the lease was
@@ -159,6 +166,10 @@ impl Job {
                     self.report(Frame::Until(held.valid_until()));
                     self.report(Frame::StopBy(held.stop_by()));
                     report_at = Instant::now() + pause;
+                    if let (Some(witness), None) = (&mut self.supervisor.witness, forward_at) {
+                        witness.clear();
+                    }
+                    reap();
                 }
             }
         };
@@ -171,22 +182,30 @@ impl Job {
         // The runtime reads the signal handlers' pipe before it resumes this task.
         tokio::task::yield_now().await;
         while let Some(signal) = signals.next().now_or_never() {
-            self.forward_signal(signal);
+            self.pending.push_back((Instant::now(), signal));
+        }
+        while !self.pending.is_empty() {
+            self.forward_next();
         }
         self.report(Frame::SignalCheck);
     }
 
-    fn forward_signal(&mut self, signal: Signal) {
-        match signal {
-            // Ignored: in its own group, the command would keep running while this process is
-            // suspended and the lease expires.
-            Signal::TSTP => {}
-            // The terminal has sent these to the command as well.
-            Signal::INT | Signal::QUIT if !self.supervisor.is_group => {
-                self.report(Frame::Interrupted)
-            }
-            signal => self.report(Frame::Signal(signal.as_raw())),
-        }
+    fn forward_next(&mut self) {
+        // TSTP is ignored: in its own group, the command would keep running while this process is
+        // suspended and the lease expires.
+        let Some((_, signal)) = self.pending.pop_front().filter(|it| it.1 != Signal::TSTP) else {
+            return;
+        };
+        let is_for_group = match &mut self.supervisor.witness {
+            Some(witness) => witness.has_seen(signal),
+            None => !self.supervisor.is_group && matches!(signal, Signal::INT | Signal::QUIT),
+        };
+        let frame = if is_for_group {
+            Frame::GroupSignal
+        } else {
+            Frame::Signal
+        };
+        self.report(frame(signal.as_raw()));
     }
 
     /// Sends a frame, ignoring errors. A supervisor that is not reading is suspended, and will act
@@ -195,24 +214,22 @@ impl Job {
         let _ = frame.write(&mut self.supervisor.socket);
     }
 
-    /// Kills the command after the supervisor has died, and waits until the command is dead or the
-    /// lock is lost.
-    async fn kill(mut self, held: &Held) -> Failure {
-        // The supervisor has ended, or is about to.
-        let _ = self.supervisor.child.wait().await;
-        while let Some(pid) = self.pid {
-            // The command may be a child of this process now.
-            let _ = rustix::process::waitpid(Some(pid), WaitOptions::NOHANG);
-            // On Linux the kernel killed the command when the supervisor died.
-            let (killed, found) = if self.supervisor.is_group {
-                (
-                    kill_process_group(pid, Signal::KILL),
-                    test_kill_process_group(pid),
-                )
+    /// Kills the job after its supervisor has died, and waits until it is gone or the lock is lost. Only the supervisor
+    /// knew the daemons, so they are killed too.
+    async fn kill(self, held: &Held) -> Failure {
+        if let Some(pid) = self.pid {
+            let kill = if self.supervisor.is_group {
+                kill_process_group
             } else {
-                (kill_process(pid, Signal::KILL), test_kill_process(pid))
+                kill_process
             };
-            if killed.and(found).is_err() || held.loss().is_some() {
+            let _ = kill(pid, Signal::KILL);
+        }
+        loop {
+            let job = descendants(&[]);
+            job.iter()
+                .for_each(|it| _ = kill_process(it.pid, Signal::KILL));
+            if job.is_empty() || held.loss().is_some() {
                 break;
             }
             sleep(POLL_INTERVAL).await;
@@ -221,6 +238,11 @@ impl Job {
         Failure::new(Exit::Failed, message)
             .next("check the command's last writes, then run it again")
     }
+}
+
+/// Collects the children that have exited: earlier helpers, and orphans.
+fn reap() {
+    while let Ok(Some(_)) = rustix::process::wait(WaitOptions::NOHANG) {}
 }
 
 fn start_failure(program: &OsString, error: i32) -> Failure {

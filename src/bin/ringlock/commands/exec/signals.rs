@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal, getpid, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The signals that `--signal` accepts.
@@ -38,6 +38,11 @@ pub(crate) fn signal_by_name(text: &str) -> Result<Signal, String> {
     })
 }
 
+/// Returns false for the signals by which services are told to reload.
+pub(super) fn asks_to_stop(signal: Signal) -> bool {
+    matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT)
+}
+
 /// The exit code for a process that a signal killed, as shells define it.
 pub(super) fn killed_by(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
@@ -47,7 +52,8 @@ pub(super) fn killed_by(signal: i32) -> u8 {
 /// by a command.
 pub(super) struct Signals {
     streams: Vec<(Signal, tokio::signal::unix::Signal)>,
-    exit_requested: bool,
+    /// The signals so far, each once.
+    received: Vec<Signal>,
 }
 
 impl Signals {
@@ -64,23 +70,37 @@ impl Signals {
         }
         Ok(Self {
             streams,
-            exit_requested: false,
+            received: Vec::new(),
         })
     }
 
     /// Returns true if a received signal asked this process to exit, regardless of what the command
     /// does.
     pub(super) fn exit_requested(&self) -> bool {
-        self.exit_requested
+        self.received.iter().copied().any(asks_to_stop)
     }
 
-    /// Waits for the next terminating signal. Cancel safe.
-    pub(super) async fn end(&mut self) -> Signal {
+    /// Waits for the next signal that is not to be ignored. Cancel safe.
+    pub(super) async fn end(&mut self, is_ignored: impl Fn(Signal) -> bool) -> Signal {
         loop {
-            match self.next().await {
-                Signal::TSTP => {}
-                signal => return signal,
+            let signal = self.next().await;
+            if signal != Signal::TSTP && !is_ignored(signal) {
+                return signal;
             }
+        }
+    }
+
+    /// Ends this process by the signal `number`, if it has received that one. Otherwise a shell would take Ctrl-C as
+    /// handled, and go on with its script. The kernel does not let the first process of a container end in that way.
+    pub(super) fn end_by(&self, number: i32) {
+        if self.received.iter().any(|it| it.as_raw() == number) && !getpid().is_init() {
+            // A core dump could replace the command's.
+            let none = Rlimit {
+                current: Some(0),
+                maximum: Some(0),
+            };
+            let _ = setrlimit(Resource::Core, none);
+            let _ = signal_hook::low_level::emulate_default_handler(number);
         }
     }
 
@@ -89,8 +109,9 @@ impl Signals {
         std::future::poll_fn(|context| {
             for (name, stream) in &mut self.streams {
                 if stream.poll_recv(context).is_ready() {
-                    self.exit_requested |=
-                        matches!(*name, Signal::TERM | Signal::INT | Signal::QUIT);
+                    if !self.received.contains(name) {
+                        self.received.push(*name);
+                    }
                     return std::task::Poll::Ready(*name);
                 }
             }

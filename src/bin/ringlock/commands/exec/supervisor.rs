@@ -5,7 +5,8 @@
 //! child, holds one end of a socket pair, and is the parent of the command. EOF on the socket means
 //! that `exec` is gone.
 //!
-//! The supervisor itself may be killed. `exec` then kills the command. If both are killed at once,
+//! To survive a kill by name or by group, it has a session of its own, and its command line names neither ringlock nor
+//! the command. If it is killed all the same, `exec` kills the job. If both are killed at once,
 //! Linux kills the command by its parent-death signal. A process requests that signal for itself,
 //! and the request outlives an `exec` call. The command is therefore started through this program
 //! once more ([`become_command`]).
@@ -13,41 +14,54 @@
 mod command;
 
 use std::ffi::OsString;
+use std::io::{BufReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use clap::Args;
-use rustix::process::{Pid, getpid, getppid};
+use nix::sys::signal::SigSet;
+use rustix::process::{Pid, getpgrp, getpid, getppid, getsid, setsid};
+use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::command::SupervisedCommand;
 use super::signals::Signals;
+use super::tree::Daemons;
 use super::wire::{Frame, inherited_socket, queue, recv_with_fd, send_with_fd};
 
-/// The hidden subcommand that runs a supervisor.
-pub(crate) const SUPERVISOR: &str = "exec-supervisor";
+/// The whole command line of a supervisor.
+pub(crate) const SUPERVISOR: &str = "lease-keeper";
 
 /// The hidden subcommand that replaces itself with the user's command.
 pub(crate) const COMMAND: &str = "exec-command";
 
-#[derive(Args, Debug)]
-pub(crate) struct Options {
-    /// The process group for the command; 0 creates a new one.
-    #[arg(long)]
-    group: i32,
+/// What a supervisor reads from its socket first.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Options {
+    /// Whether the command leads a new process group.
+    pub(super) is_group: bool,
+    /// The signal sent to the job when the lease expires.
+    pub(super) signal: i32,
+    /// The user's `--grace`.
+    pub(super) grace: Option<Duration>,
+    pub(super) command: Vec<OsString>,
+}
 
-    /// The signal sent to the command when the lease expires.
-    #[arg(long)]
-    signal: i32,
+impl Options {
+    pub(super) fn write(&self, socket: &mut UnixStream) -> std::io::Result<()> {
+        let text = serde_json::to_vec(self)?;
+        socket.write_all(&[&(text.len() as u64).to_ne_bytes()[..], &text].concat())
+    }
 
-    /// The grace period after that signal, in milliseconds.
-    #[arg(long)]
-    grace: u64,
-
-    #[arg(last = true, required = true, num_args = 1..)]
-    command: Vec<OsString>,
+    fn read(socket: &mut UnixStream) -> std::io::Result<Self> {
+        let mut length = [0; 8];
+        socket.read_exact(&mut length)?;
+        let text = BufReader::new(socket.take(u64::from_ne_bytes(length)));
+        Ok(serde_json::from_reader(text)?)
+    }
 }
 
 #[derive(Args, Debug)]
@@ -100,18 +114,17 @@ pub(crate) fn become_command(options: &CommandOptions) -> std::io::Result<ExitCo
 }
 
 /// Runs and supervises one command.
-pub(crate) fn run(options: &Options) -> std::io::Result<ExitCode> {
+pub(crate) fn run() -> std::io::Result<ExitCode> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build()?;
-    runtime.block_on(supervise(options))
+    runtime.block_on(supervise())
 }
 
-async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
-    // A signal that is sent to every process of a service also reaches `exec`, which forwards it:
-    // the supervisor must survive it.
-    let _handled = Signals::listen(&[])?;
+async fn supervise() -> std::io::Result<ExitCode> {
+    let signals = Signals::listen(&[])?;
     let mut child_signal = signal(SignalKind::child())?;
     let mut socket = inherited_socket()?;
+    let options = &Options::read(&mut socket)?;
     let Some((Frame::Granted(fence), stdin)) = recv_with_fd(&socket)? else {
         return Ok(ExitCode::SUCCESS);
     };
@@ -128,6 +141,7 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
     // supervisor and stay in its tree.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(getpid()));
+    let (session, outer_group) = (getsid(None).ok(), getpgrp());
     let (pid, report) = match start(options, (fence, slot), stdin) {
         Ok(started) => started,
         Err(error) => {
@@ -135,10 +149,19 @@ async fn supervise(options: &Options) -> std::io::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
     };
-    Frame::Started(pid.as_raw_nonzero().get()).write(&mut socket)?;
+    // The command has inherited the mask, and this process needs the signal.
+    SigSet::from(nix::sys::signal::SIGCHLD).thread_unblock()?;
+    // If `exec` is gone, the queue says so.
+    let _ = Frame::Started(pid.as_raw_nonzero().get()).write(&mut socket);
     let mut orders = queue(&socket)?;
     let mut report = queue(&report)?;
-    let mut command = SupervisedCommand::new(options, pid, until, stop_by);
+    let mut command = SupervisedCommand::new(
+        options,
+        (pid, outer_group),
+        (until, stop_by),
+        Daemons::new(session),
+        signals,
+    );
     let status = command.wait(&mut orders, &mut child_signal).await;
     if Frame::SignalCheck.write(&mut socket).is_ok() {
         command.await_signal_check(&mut orders).await;
@@ -176,15 +199,19 @@ fn start(
         .arg(COMMAND)
         .args(["--parent", &getpid().as_raw_nonzero().to_string(), "--"])
         .args(&options.command)
-        .stdin(OwnedFd::from(other))
-        .process_group(options.group);
+        .stdin(OwnedFd::from(other));
+    if options.is_group {
+        command.process_group(0);
+    }
     if let Some(slot) = slot {
         command.env("RINGLOCK_SLOT", slot.to_string());
     }
     let mut child = command.spawn()?;
     // Close our copy of the socket, or the child's exit would not cause EOF.
     drop(command);
-    if let Err(error) = send_with_fd(&own, Frame::Granted(fence), stdin) {
+    // In the command's session, this process would also let Ctrl-Z stop a job that no shell can resume.
+    let detached = setsid().map_err(Into::into);
+    if let Err(error) = detached.and_then(|_| send_with_fd(&own, Frame::Granted(fence), stdin)) {
         child.kill()?;
         child.wait()?;
         return Err(error);

@@ -1,6 +1,64 @@
-//! The processes that a command started.
+//! The processes of a job: every descendant of its command, except daemons.
+//!
+//! A daemon has its own session, and had lost its parent before the stop began. A step under `su -c` looks the same
+//! once a stop has ended its parent, so daemons are noted while the job runs.
 
-use rustix::process::Pid;
+use std::collections::HashMap;
+use std::time::Duration;
+
+use ringlock_proto::time::Instant;
+use rustix::process::{Pid, getpid};
+
+use super::clock::now;
+
+/// How often to look for new daemons.
+pub(super) const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long the news of a stop may lag behind its first victim.
+const STOP_DELAY: Duration = Duration::from_millis(500);
+
+/// The daemons below this process, which adopts the orphans of its descendants.
+pub(super) struct Daemons {
+    /// The session in which the command began.
+    session: Option<Pid>,
+    /// When each was first seen.
+    seen_at: HashMap<Pid, Instant>,
+}
+
+impl Daemons {
+    pub(super) fn new(session: Option<Pid>) -> Self {
+        let seen_at = HashMap::new();
+        Self { session, seen_at }
+    }
+
+    /// Notes the orphans whose session is led neither by the `command` nor by one of its descendants.
+    pub(super) fn watch(&mut self, command: Pid) {
+        let mut orphans: Vec<_> = match std::fs::read_to_string("/proc/thread-self/children") {
+            Ok(list) => list.split(' ').filter_map(Process::find).collect(),
+            Err(_) => descendants(&[]),
+        };
+        orphans.retain(|it| it.pid != command && it.parent == Some(getpid()));
+        let is_orphan = |pid| orphans.iter().any(|it| it.pid == pid);
+        let is_detached = |leader: Pid| {
+            is_orphan(leader) || Process::find(&leader.as_raw_pid().to_string()).is_none()
+        };
+        let daemons = (orphans.iter())
+            .filter(|it| it.session != self.session && it.session.is_some_and(is_detached));
+        let seen_at = |it: &Process| {
+            (
+                it.pid,
+                self.seen_at.get(&it.pid).copied().unwrap_or_else(now),
+            )
+        };
+        self.seen_at = daemons.map(seen_at).collect();
+    }
+
+    /// Returns the job's processes, for a stop that was noticed at `stopped_at`.
+    pub(super) fn job(&self, stopped_at: Instant) -> Vec<Process> {
+        let earlier = (self.seen_at.iter()).filter(|&(_, &at)| at + STOP_DELAY <= stopped_at);
+        descendants(&Vec::from_iter(earlier.map(|(&pid, _)| pid)))
+    }
+}
 
 /// A live process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +70,12 @@ pub(super) struct Process {
 }
 
 impl Process {
+    fn find(pid: &str) -> Option<Self> {
+        pid.parse::<u32>().ok()?;
+        let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
+        Self::read(&String::from_utf8_lossy(&stat))
+    }
+
     /// Parses a line of `/proc/PID/stat`. Returns `None` if the process has exited.
     fn read(line: &str) -> Option<Self> {
         let (pid, rest) = line.split_once(" (")?;
@@ -31,27 +95,19 @@ impl Process {
     }
 }
 
-/// Returns the live descendants of `root` that are in the same session. A process that started its
-/// own session detached itself on purpose.
+/// Returns the live descendants of this process, without the `spared` ones and theirs.
 ///
 /// This needs a `/proc` that lists them; without one the result is empty.
-pub(super) fn descendants(root: Pid) -> Vec<Process> {
-    let Ok(entries) = std::fs::read_dir("/proc") else {
-        return Vec::new();
-    };
-    let all = entries.filter_map(|entry| {
-        let path = entry.ok()?.path();
-        path.file_name()?.to_str()?.parse::<u32>().ok()?;
-        let stat = std::fs::read(path.join("stat")).ok()?;
-        Process::read(&String::from_utf8_lossy(&stat))
-    });
-    below(root, all.collect())
+pub(super) fn descendants(spared: &[Pid]) -> Vec<Process> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten();
+    let all = entries.filter_map(|entry| Process::find(entry.ok()?.file_name().to_str()?));
+    below(
+        getpid(),
+        all.filter(|it| !spared.contains(&it.pid)).collect(),
+    )
 }
 
 fn below(root: Pid, mut all: Vec<Process>) -> Vec<Process> {
-    let own = all.iter().find(|process| process.pid == root);
-    let session = own.and_then(|process| process.session);
-    all.retain(|process| process.pid != root);
     let mut found = Vec::new();
     let mut parents = vec![root];
     while let Some(parent) = parents.pop() {
@@ -62,7 +118,6 @@ fn below(root: Pid, mut all: Vec<Process>) -> Vec<Process> {
         parents.extend(children.iter().map(|child: &Process| child.pid));
         found.extend(children);
     }
-    found.retain(|process| process.session == session);
     found
 }
 
@@ -86,13 +141,13 @@ mod tests {
     }
 
     #[test]
-    fn the_tree_is_followed_within_the_session() {
+    fn the_tree_is_followed_through_groups_and_sessions() {
         let lines = [
             "10 (root) S 1 10 7 0",
             "11 (command) S 10 11 7 0",
             "12 (child) S 11 11 7 0",
             "13 (in a group of its own) S 12 13 7 0",
-            "14 (daemon) S 12 14 14 0",
+            "14 (in a session of its own) S 12 14 14 0",
             "15 (a stranger) S 1 15 7 0",
         ];
         let all = lines.iter().map(|line| process(line).unwrap()).collect();
@@ -102,7 +157,7 @@ mod tests {
             .map(|process| process.pid.as_raw_nonzero().get())
             .collect();
         found.sort_unstable();
-        assert_eq!(found, [11, 12, 13]);
+        assert_eq!(found, [11, 12, 13, 14]);
     }
 
     #[test]
@@ -112,11 +167,11 @@ mod tests {
             .spawn()
             .unwrap();
         let pid = Pid::from_child(&child);
-        let found = descendants(rustix::process::getpid());
+        let found = descendants(&[]);
         assert!(found.iter().any(|process| process.pid == pid), "{found:?}");
         child.kill().unwrap();
         child.wait().unwrap();
-        let found = descendants(rustix::process::getpid());
+        let found = descendants(&[]);
         assert!(found.iter().all(|process| process.pid != pid), "{found:?}");
     }
 }

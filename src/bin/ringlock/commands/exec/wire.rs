@@ -27,10 +27,10 @@ pub(super) enum Frame {
     /// To the supervisor: the command and its descendants must be gone by this instant, because the
     /// key can be granted again soon after.
     StopBy(Instant),
-    /// To the supervisor: forward this signal.
+    /// To the supervisor: `exec` alone has received this signal.
     Signal(i32),
-    /// To the supervisor: the terminal has sent the command a signal.
-    Interrupted,
+    /// To the supervisor: the whole process group of `exec` has received this signal.
+    GroupSignal(i32),
     /// From the supervisor: the command has ended. Back to it: every earlier signal is reported.
     SignalCheck,
     /// To the supervisor: terminate the command, starting with this signal.
@@ -59,7 +59,7 @@ impl Frame {
             Self::Until(until) => (b'U', until.as_nanos().to_be_bytes()),
             Self::StopBy(time) => (b'D', time.as_nanos().to_be_bytes()),
             Self::Signal(signal) => (b'S', small(signal)),
-            Self::Interrupted => (b'I', small(0)),
+            Self::GroupSignal(signal) => (b'I', small(signal)),
             Self::SignalCheck => (b'C', small(0)),
             Self::End(signal) => (b'E', small(signal)),
             Self::Started(pid) => (b'P', small(pid)),
@@ -82,7 +82,7 @@ impl Frame {
             b'U' => Self::Until(Instant::from_nanos(u64::from_be_bytes(value))),
             b'D' => Self::StopBy(Instant::from_nanos(u64::from_be_bytes(value))),
             b'S' => Self::Signal(small()?),
-            b'I' => Self::Interrupted,
+            b'I' => Self::GroupSignal(small()?),
             b'C' => Self::SignalCheck,
             b'E' => Self::End(small()?),
             b'P' => Self::Started(small()?),
@@ -196,7 +196,7 @@ mod tests {
             Frame::Until(Instant::MAX),
             Frame::StopBy(Instant::from_nanos(7)),
             Frame::Signal(15),
-            Frame::Interrupted,
+            Frame::GroupSignal(2),
             Frame::SignalCheck,
             Frame::End(10),
             Frame::Started(i32::MAX),

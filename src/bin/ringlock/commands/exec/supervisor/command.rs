@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use ringlock_proto::time::Instant;
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group,
+    Pid, Signal, WaitOptions, WaitStatus, getpgid, kill_process, kill_process_group,
     test_kill_process_group,
 };
 use tokio::signal::unix;
 use tokio::sync::mpsc;
 
 use super::Options;
+use crate::commands::exec::DEFAULT_GRACE;
 use crate::commands::exec::clock::{now, sleep_until};
-use crate::commands::exec::tree::descendants;
+use crate::commands::exec::signals::{Signals, asks_to_stop};
+use crate::commands::exec::tree::{Daemons, Process, WATCH_INTERVAL};
 use crate::commands::exec::wire::Frame;
 
 /// The polling interval while waiting for processes to exit.
@@ -25,38 +28,65 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// TTL.
 const DRAIN_ROUNDS: usize = 8;
 
+/// How long `exec` may take to report a signal that this process has received too.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The state of the supervised command.
 pub(super) struct SupervisedCommand {
     pid: Pid,
-    /// The command's process group. The command leads it, unless it has a terminal.
-    group: Pid,
+    /// Whether the command was started in a process group of its own, and not in `outer_group`.
+    is_group: bool,
+    /// The process group of `exec`.
+    outer_group: Pid,
     signal: Signal,
-    grace: Duration,
+    grace: Option<Duration>,
     /// The last known lease deadline.
     until: Instant,
     /// When everything must be gone, unless the lease is extended first (R6).
     stop_by: Instant,
-    /// The end of the grace period; set once the command is asked to terminate.
+    /// The end of the grace period, once that has begun.
     kill_at: Option<Instant>,
     /// How the command has ended. Its process ID may belong to another process by now.
     status: Option<WaitStatus>,
-    /// Whether the command has received any signal.
-    is_signaled: bool,
+    daemons: Daemons,
+    own_signals: Signals,
+    /// The signals that this process has received, and when. Their sender signals every process.
+    received: Vec<(Signal, Instant)>,
+    /// When the command was first asked to stop.
+    stopped_at: Option<Instant>,
+    /// When it last got any signal.
+    signaled_at: Option<Instant>,
+    /// Whether every process of the job has been asked to end.
+    is_ending: bool,
     has_lapsed: bool,
 }
 
 impl SupervisedCommand {
-    pub(super) fn new(options: &Options, pid: Pid, until: Instant, stop_by: Instant) -> Self {
+    pub(super) fn new(
+        options: &Options,
+        (pid, outer_group): (Pid, Pid),
+        (until, stop_by): (Instant, Instant),
+        daemons: Daemons,
+        mut own_signals: Signals,
+    ) -> Self {
+        // The command has not got those that came while `exec` waited for the lock.
+        while own_signals.next().now_or_never().is_some() {}
         Self {
             pid,
-            group: Pid::from_raw(options.group).unwrap_or(pid),
+            is_group: options.is_group,
+            outer_group,
             signal: Signal::from_named_raw(options.signal).unwrap_or(Signal::TERM),
-            grace: Duration::from_millis(options.grace),
+            grace: options.grace,
             until,
             stop_by,
             kill_at: None,
             status: None,
-            is_signaled: false,
+            daemons,
+            own_signals,
+            received: Vec::new(),
+            stopped_at: None,
+            signaled_at: None,
+            is_ending: false,
             has_lapsed: false,
         }
     }
@@ -72,9 +102,12 @@ impl SupervisedCommand {
         orders: &mut mpsc::Receiver<Frame>,
         child_signal: &mut unix::Signal,
     ) -> Option<WaitStatus> {
+        let mut watch_at = now() + WATCH_INTERVAL;
         while self.status.is_none() {
+            let deadline = self.next_deadline();
             tokio::select! {
                 biased;
+                signal = self.own_signals.next() => self.received.push((signal, now())),
                 _ = child_signal.recv() => self.reap(),
                 order = orders.recv() => match order {
                     Some(order) => self.handle_frame(order),
@@ -83,7 +116,12 @@ impl SupervisedCommand {
                         return None;
                     }
                 },
-                () = sleep_until(self.next_deadline()) => self.on_deadline(orders).await,
+                () = sleep_until(deadline) => self.on_deadline(orders).await,
+                () = sleep_until(watch_at) => {
+                    self.daemons.watch(self.pid);
+                    self.received.retain(|it| now() < it.1 + REPORT_TIMEOUT);
+                    watch_at = now() + WATCH_INTERVAL;
+                }
             }
         }
         self.status
@@ -104,22 +142,20 @@ impl SupervisedCommand {
         }
     }
 
-    /// If a signal may have ended the command, waits for its descendants to exit, and kills any that
-    /// outlive the grace period. Otherwise a script's current step would run beside the next holder.
-    /// [`KILL_TIMEOUT`] bounds the wait.
+    /// If a signal may have ended the command, ends what remains of the job. Otherwise a script's current step would
+    /// run beside the next holder. [`KILL_TIMEOUT`] bounds the wait after the grace period.
     pub(super) async fn wait_for_descendants(&mut self, orders: &mut mpsc::Receiver<Frame>) {
-        if self.kill_at.is_none() {
+        if !self.is_ending {
             // A process gets SIGPIPE from its own write, so it was not waiting for a step.
-            let has_ended_by_itself = |it: WaitStatus| {
-                it.terminating_signal()
-                    .is_none_or(|it| it == Signal::PIPE.as_raw())
-            };
-            if !self.is_signaled && self.status.is_some_and(has_ended_by_itself) {
+            let signal = self.status.and_then(WaitStatus::terminating_signal);
+            let is_killed = signal.is_some_and(|it| it != Signal::PIPE.as_raw());
+            // A command may outlive a reload by days.
+            let recent = self.signaled_at.filter(|&at| now() < at + DEFAULT_GRACE);
+            self.stopped_at = self.stopped_at.or(recent);
+            if !is_killed && self.stopped_at.is_none() {
                 return;
             }
-            // The command's own group is left to finish what the first signal has begun.
-            self.signal_descendants(Signal::TERM, Some(self.group));
-            self.kill_at = Some(now() + self.grace);
+            self.end(Signal::TERM);
         }
         let (mut is_alone, mut give_up_at) = (false, Instant::MAX);
         loop {
@@ -157,14 +193,10 @@ impl SupervisedCommand {
         match order {
             Frame::Until(until) => self.until = until,
             Frame::StopBy(stop_by) => self.stop_by = stop_by,
-            Frame::Signal(number) => match Signal::from_named_raw(number) {
-                Some(Signal::TERM) => self.end(Signal::TERM),
-                Some(signal) => self.forward_signal(signal),
-                None => {}
-            },
-            Frame::Interrupted => self.is_signaled = true,
-            // The command was already asked to terminate.
-            Frame::End(_) if self.has_lapsed => {}
+            Frame::Signal(number) => self.forward(number, false),
+            Frame::GroupSignal(number) => self.forward(number, true),
+            // The job was already asked to end.
+            Frame::End(_) if self.is_ending => {}
             Frame::End(number) => {
                 self.end(Signal::from_named_raw(number).unwrap_or(self.signal));
             }
@@ -184,9 +216,14 @@ impl SupervisedCommand {
         }
     }
 
-    /// Returns when to terminate the command or, once that has begun, when to kill it.
+    /// Returns when to ask the job to end, or to kill it.
     fn next_deadline(&self) -> Instant {
-        self.kill_at.map_or(self.until, |it| it.min(self.stop_by))
+        let limit = if self.is_ending {
+            self.stop_by
+        } else {
+            self.until
+        };
+        self.kill_at.map_or(limit, |it| it.min(limit))
     }
 
     async fn on_deadline(&mut self, orders: &mut mpsc::Receiver<Frame>) {
@@ -194,7 +231,7 @@ impl SupervisedCommand {
         if now() < self.next_deadline() {
             return;
         }
-        if self.kill_at.is_some() {
+        if self.is_ending || self.kill_at.is_some_and(|it| it <= now()) {
             self.kill();
         } else {
             self.has_lapsed = true;
@@ -202,52 +239,66 @@ impl SupervisedCommand {
         }
     }
 
-    /// Asks the command and its descendants to terminate. A suspended process handles the signal as
-    /// soon as it resumes.
+    /// Passes a signal of `exec` on to those who would have got it without ringlock, unless they have it already.
+    fn forward(&mut self, number: i32, is_for_group: bool) {
+        let Some(signal) = Signal::from_named_raw(number) else {
+            return;
+        };
+        self.signaled_at = Some(now());
+        if asks_to_stop(signal) {
+            self.stopped_at.get_or_insert_with(now);
+        }
+        if let (Signal::TERM, Some(grace)) = (signal, self.grace) {
+            self.kill_at.get_or_insert(now() + grace);
+        }
+        let own = self.received.iter().position(|it| it.0 == signal);
+        let is_for_all = own.map(|index| self.received.remove(index)).is_some();
+        if self.status.is_some() {
+            return;
+        }
+        let _ = match getpgid(Some(self.pid)) {
+            Ok(group) if is_for_group && (is_for_all || group == self.outer_group) => return,
+            Ok(group) if is_for_group => kill_process_group(group, signal),
+            _ => kill_process(self.pid, signal),
+        };
+    }
+
+    /// Asks every process of the job to end. A suspended one handles the signal as soon as it resumes.
     fn end(&mut self, signal: Signal) {
-        self.forward_signal(signal);
-        self.signal_descendants(signal, self.leads_group().then_some(self.group));
-        self.kill_at.get_or_insert(now() + self.grace);
-    }
-
-    /// Kills all processes and schedules another pass, because new ones may have started during the
-    /// scan.
-    fn kill(&mut self) {
-        self.forward_signal(Signal::KILL);
-        self.signal_descendants(Signal::KILL, None);
-        self.stop_by = now() + POLL_INTERVAL;
-        self.kill_at = Some(self.stop_by);
-    }
-
-    /// Signals the command, or its process group if it leads one. That is safe after the command was
-    /// reaped, because a process group ID is not reused while the group has members.
-    fn forward_signal(&mut self, signal: Signal) {
-        self.is_signaled = true;
-        if self.leads_group() {
-            let _ = kill_process_group(self.group, signal);
+        self.is_ending = true;
+        self.kill_at
+            .get_or_insert(now() + self.grace.unwrap_or(DEFAULT_GRACE));
+        let others = self.job();
+        // That is safe after the command was reaped, because a process group ID is not reused while the group has members.
+        if self.is_group {
+            let _ = kill_process_group(self.pid, signal);
         } else if self.status.is_none() {
             let _ = kill_process(self.pid, signal);
         }
-    }
-
-    /// Signals the command's descendants, except for those in the group `spared`.
-    fn signal_descendants(&self, signal: Signal, spared: Option<Pid>) {
-        for process in descendants(getpid()) {
-            if process.pid != self.pid && (spared.is_none() || process.group != spared) {
+        for process in others {
+            if process.pid != self.pid && !(self.is_group && process.group == Some(self.pid)) {
                 let _ = kill_process(process.pid, signal);
             }
         }
     }
 
-    fn leads_group(&self) -> bool {
-        self.group == self.pid
+    /// Kills all processes and schedules another pass, because new ones may have started during the
+    /// scan.
+    fn kill(&mut self) {
+        self.end(Signal::KILL);
+        self.stop_by = now() + POLL_INTERVAL;
+        self.kill_at = Some(self.stop_by);
     }
 
-    fn has_descendants(&self) -> bool {
+    fn job(&mut self) -> Vec<Process> {
+        self.daemons.job(*self.stopped_at.get_or_insert_with(now))
+    }
+
+    fn has_descendants(&mut self) -> bool {
         if cfg!(target_os = "linux") {
-            !descendants(getpid()).is_empty()
+            !self.job().is_empty()
         } else {
-            self.leads_group() && test_kill_process_group(self.group).is_ok()
+            self.is_group && test_kill_process_group(self.pid).is_ok()
         }
     }
 }
@@ -269,17 +320,24 @@ mod tests {
         }
         Frame::Until(later).write(&mut exec).unwrap();
         let options = Options {
-            group: 0,
+            is_group: true,
             signal: Signal::TERM.as_raw(),
-            grace: 0,
+            grace: None,
             command: Vec::new(),
         };
-        let mut command = SupervisedCommand::new(&options, getpid(), now(), now());
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build().unwrap();
-        runtime.block_on(async {
-            let mut orders = queue(&socket).unwrap();
-            command.catch_up(&mut orders).await;
+        let command = runtime.block_on(async {
+            let (pid, signals) = (rustix::process::getpid(), Signals::listen(&[]).unwrap());
+            let mut command = SupervisedCommand::new(
+                &options,
+                (pid, pid),
+                (now(), now()),
+                Daemons::new(None),
+                signals,
+            );
+            command.catch_up(&mut queue(&socket).unwrap()).await;
+            command
         });
         assert_eq!(command.until, later);
     }
