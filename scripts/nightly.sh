@@ -134,7 +134,7 @@ stage_recovery() {
 
 stage_torture() {
   each scripts/torture.sh --minutes "$minutes" --preset -- \
-    all kills network clocks memory changes single majority rolling cluster service shards work
+    all kills network clocks memory changes single majority rolling cluster service shards work renewals
 }
 
 stage_slewed-clocks() { each scripts/torture.sh --minutes "$minutes" --slewed --preset -- all majority rolling kills; }

@@ -27,6 +27,11 @@
 # under pauses, freezes and partitions. Its control, `with`, must overlap. Its rounds take about 25 s, and `ci` begins
 # with one of them. It keeps no history.
 #
+# The preset `renewals` checks that no lease is lost needlessly: ringlock must keep a lease whenever a plain renewal loop
+# beside it had every reply within 2.5 s. Slow commands of other clients, a CPU quota and bursts of calls make the servers
+# slow. Each round of about 25 s runs them all, sharded and on a quorum, and `ci` has one round. It keeps no history, and
+# needs Redis 7.
+#
 # The deployment presets mix `ringlock exec` jobs and these events with kills, flushes,
 # pauses and network faults. They check exclusion, fence order and recovery at the end.
 #

@@ -12,6 +12,7 @@
 //! - `availability`: which requests are granted under which faults
 //! - `resumption`: grants resume after the last fault
 //! - `work`: no work runs beside the next holder, in the trials of [`crate::work`]
+//! - `renewals`: no lease is lost needlessly, in the trials of [`crate::renewals`]
 //! - `verdicts`, `report`: the findings and their output
 
 mod availability;
@@ -27,6 +28,7 @@ mod orphans;
 mod permits;
 mod quorums;
 mod redis_writes;
+mod renewals;
 mod report;
 mod resumption;
 mod spans;
@@ -39,6 +41,7 @@ mod work;
 
 use std::collections::HashMap;
 
+pub(crate) use crate::checker::renewals::{LeaseGroup, LeaseOutcome, RenewalReport, RenewalTrial};
 pub(crate) use crate::checker::report::Report;
 pub(crate) use crate::checker::resumption::bound as resumption_bound;
 use crate::checker::timeline::Timeline;

@@ -115,7 +115,7 @@ fn kinds(settings: &Settings) -> &'static [Kind] {
             Kind::Pause,
         ],
         Preset::Rolling => &[Kind::Kill],
-        Preset::Service | Preset::Shards | Preset::Work => &[],
+        Preset::Service | Preset::Shards | Preset::Work | Preset::Renewals => &[],
         Preset::Majority => &[Kind::Stall, Kind::Cut, Kind::Freeze, Kind::Deaf],
         Preset::Blackout if settings.layout().continues => &[
             Kind::Freeze,

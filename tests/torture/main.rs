@@ -29,6 +29,7 @@ mod recorder;
 #[cfg(feature = "cli")]
 mod recovery;
 mod redis_store;
+mod renewals;
 mod sentinel;
 mod server;
 mod service;
@@ -49,8 +50,10 @@ fn one_run() {
         settings::Preset::Service => service::run(&settings),
         settings::Preset::Shards => shards::run(&settings),
         settings::Preset::Work => work::run(settings.seed, settings.length),
+        settings::Preset::Renewals => renewals::run(settings.seed, settings.length),
         settings::Preset::Ci if !settings.is_again => {
             work::run(settings.seed, std::time::Duration::ZERO);
+            renewals::run(settings.seed, std::time::Duration::ZERO);
             supervisor::run(&settings);
         }
         _ => supervisor::run(&settings),

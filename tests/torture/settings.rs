@@ -59,7 +59,7 @@ pub(crate) const SLEWS: [i64; 2] = [80_000, 500];
 /// Which faults there are, and how often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Preset {
-    /// All kinds, at a low rate, after one round of [`Self::Work`].
+    /// All kinds, at a low rate, after one round each of [`Self::Work`] and [`Self::Renewals`].
     Ci,
     Kills,
     Network,
@@ -90,9 +90,11 @@ pub(crate) enum Preset {
     Shards,
     /// Work that outlasts its lease; see [`crate::work`].
     Work,
+    /// Leases on slow servers; see [`crate::renewals`].
+    Renewals,
 }
 
-const PRESETS: [(&str, Preset); 18] = [
+const PRESETS: [(&str, Preset); 19] = [
     ("ci", Preset::Ci),
     ("kills", Preset::Kills),
     ("network", Preset::Network),
@@ -111,6 +113,7 @@ const PRESETS: [(&str, Preset); 18] = [
     ("service", Preset::Service),
     ("shards", Preset::Shards),
     ("work", Preset::Work),
+    ("renewals", Preset::Renewals),
 ];
 
 impl Preset {

@@ -7,6 +7,7 @@ mod leases;
 mod mutants;
 mod nodes;
 mod refusals;
+mod renewals;
 mod work;
 
 use std::collections::BTreeSet;

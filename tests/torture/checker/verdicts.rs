@@ -48,12 +48,15 @@ pub(crate) enum Claim {
     Liveness,
     /// No work runs beside the next holder of its key.
     Work,
+    /// A lease is kept whenever a plain renewal loop beside it gets its replies in time.
+    NoNeedlessLoss,
     /// The history has enough coverage.
     Coverage,
 }
 
 impl Claim {
-    /// The claims about the workers' history. [`Self::Work`] has histories of its own.
+    /// The claims about the workers' history. [`Self::Work`] and [`Self::NoNeedlessLoss`] have trials
+    /// of their own.
     pub(crate) const ALL: [Self; 19] = [
         Self::Exclusion,
         Self::Permits,

@@ -38,6 +38,11 @@ impl Kind {
         Self::TwoPermits,
     ];
 
+    /// Returns the key that a [`Self::Set`] locks together with `key`.
+    pub(crate) fn second_key(key: &str) -> String {
+        format!("quorum/beside/{key}")
+    }
+
     pub(crate) async fn lock(
         self,
         router: &Router,
@@ -67,7 +72,7 @@ impl Kind {
                 Held::Permit(call.wait(wait).keep_alive().await?)
             }
             Self::Set => {
-                let call = router.acquire_all([key, &format!("quorum/beside/{key}")]);
+                let call = router.acquire_all([key, &Self::second_key(key)]);
                 Held::Set(call.wait(wait).keep_alive().await?)
             }
             Self::Election => Held::Term(router.election(key).campaign("candidate").await?),
