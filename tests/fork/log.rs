@@ -141,7 +141,12 @@ fn a_thread_that_is_ending_logs_without_the_subscribers_thread_locals(_: &Stage)
         let _ = sender.send(line);
     });
     set_global_default(log).unwrap();
-    std::panic::set_hook(Box::new(|_| std::process::abort()));
+    // The library catches a subscriber's panic, which must not happen either.
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
     let router = blocking::Router::in_memory(1).unwrap();
     let own = router.clone();
     let worker = std::thread::spawn(move || {

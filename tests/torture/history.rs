@@ -221,8 +221,10 @@ pub(crate) enum Form {
     Permit,
     /// The `scope` of an election.
     Election,
-    /// `ringlock exec`, with a command that ignores SIGTERM.
+    /// `ringlock exec`, with a script whose step ignores SIGTERM.
     Exec,
+    /// The same with a step in its own session, as under `su -c`.
+    ExecSession,
     /// A guard from `acquire`.
     Guard,
     /// The control: `with` runs its work to the end.
@@ -230,7 +232,7 @@ pub(crate) enum Form {
 }
 
 impl Form {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Scope,
         Self::Run,
         Self::Shared,
@@ -238,9 +240,14 @@ impl Form {
         Self::Permit,
         Self::Election,
         Self::Exec,
+        Self::ExecSession,
         Self::Guard,
         Self::With,
     ];
+
+    pub(crate) fn is_exec(self) -> bool {
+        matches!(self, Self::Exec | Self::ExecSession)
+    }
 }
 
 /// What makes working holders give way to the next ones.
@@ -254,19 +261,27 @@ pub(crate) enum Ending {
     Freeze,
     /// The holders reach no server, while their successors do.
     Partition,
+    /// SIGKILL of every process that has the name of the script under `exec`. Its step does not have that name.
+    Kill,
 }
 
 impl Ending {
-    pub(crate) const ALL: [Self; 4] = [Self::Release, Self::Pause, Self::Freeze, Self::Partition];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Release,
+        Self::Pause,
+        Self::Freeze,
+        Self::Partition,
+        Self::Kill,
+    ];
 
     /// Returns the forms that are tried. A guard cannot stop its holder's work after a fault, and
     /// the control overlaps only after one.
     pub(crate) fn forms(self) -> impl Iterator<Item = Form> {
-        let left_out = match self {
-            Self::Release => Form::With,
-            _ => Form::Guard,
-        };
-        Form::ALL.into_iter().filter(move |&form| form != left_out)
+        Form::ALL.into_iter().filter(move |&form| match self {
+            Self::Release => form != Form::With,
+            Self::Kill => form.is_exec(),
+            _ => form != Form::Guard,
+        })
     }
 }
 

@@ -86,6 +86,7 @@ async fn trial(ending: Ending, mut random: StdRng) -> Vec<Record> {
         sleep(delay).await;
         log.write(Action::Deposing { ending });
         match ending {
+            Ending::Kill => return holders.iter().for_each(Holder::kill_by_name),
             Ending::Pause => holders.iter().for_each(Holder::pause),
             Ending::Freeze => servers.iter().for_each(RedisServer::freeze),
             _ => links.iter().for_each(|link| link.set(partition)),

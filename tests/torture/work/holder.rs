@@ -24,8 +24,10 @@ pub(super) const ERROR_FILE: &str = "exec.err";
 /// The variable that tells a holder its directory, its number and the trial's ending.
 const HOLDER: &str = "TORTURE_HOLDER";
 
-/// A script that runs its arguments with SIGTERM ignored.
-const IGNORE_TERM: &str = r#"trap '' TERM; exec "$0" "$@""#;
+/// A script that runs its arguments as a step that ignores SIGTERM. The last command keeps the shell alive.
+const SCRIPT: &str = r#"trap '' TERM; "$@"; exit"#;
+
+const SCRIPT_NAME: &str = "nightly-job";
 
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -45,15 +47,16 @@ impl Holder {
     pub(super) fn start_all(directory: &Path, ending: Ending) -> Vec<Self> {
         let program = std::env::current_exe().expect("this program");
         let errors = File::create(directory.join(ERROR_FILE)).expect("a file");
-        let exec = |(_, key): (Form, String)| {
+        let exec = |(form, key): (Form, String)| {
             let mut command = Command::new(cli::program());
             command.arg("--config").arg(directory.join(CONFIG_FILE));
-            command.args(["exec", &key, "--", "sh", "-c", IGNORE_TERM]);
+            command.args(["exec", &key, "--", "sh", "-c", SCRIPT, SCRIPT_NAME]);
+            command.args((form == Form::ExecSession).then_some("setsid"));
             command.arg(&program);
             command.stderr(errors.try_clone().expect("a handle"));
             command
         };
-        let execs = keys(ending).filter(|(form, _)| *form == Form::Exec);
+        let execs = keys(ending).filter(|(form, _)| form.is_exec());
         let commands = execs.map(exec).chain([Command::new(&program)]);
         let start = |(mut command, number): (Command, u32)| {
             let brief = serde_json::to_string(&(directory, number, ending)).expect("plain data");
@@ -75,6 +78,21 @@ impl Holder {
         signal(&self.0, "-CONT");
     }
 
+    /// Does what `pkill -KILL -f` would do, among this process and its descendants. They are all
+    /// stopped first, so that none can react to the death of another.
+    pub(super) fn kill_by_name(&self) {
+        let has_name = |pid: &String| {
+            let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline"));
+            line.is_ok_and(|it| it.contains(SCRIPT_NAME))
+        };
+        let mut named = process_tree(&self.0.id().to_string());
+        named.retain(has_name);
+        for name in ["-STOP", "-KILL"].iter().filter(|_| !named.is_empty()) {
+            let status = Command::new("kill").arg(name).args(&named).status();
+            status.expect("kill must be installed");
+        }
+    }
+
     pub(super) fn ask_to_stop(&mut self) {
         self.0.stdin = None;
     }
@@ -85,6 +103,16 @@ impl Drop for Holder {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// Returns `pid` and the IDs of its descendants.
+fn process_tree(pid: &str) -> Vec<String> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+    let lists = (threads.into_iter().flatten().flatten())
+        .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
+    let children: String = lists.collect();
+    let descendants = children.split_whitespace().flat_map(process_tree);
+    descendants.chain([pid.to_owned()]).collect()
 }
 
 /// The main function of a holder, and of the command of an `exec`. Does nothing in any other process.
@@ -102,7 +130,8 @@ pub(crate) async fn run() {
         IS_OVER.store(true, Ordering::Relaxed);
     });
     if let Ok(key) = std::env::var("RINGLOCK_KEY") {
-        return with_poll_times(work(&log, Form::Exec, &key)).await;
+        let (form, _) = keys(ending).find(|it| it.1 == key).expect("a known key");
+        return with_poll_times(work(&log, form, &key)).await;
     }
     let config = Config::load(directory.join(CONFIG_FILE)).expect("a config file");
     let router = Router::connect(config).await.expect("a healthy cluster");
@@ -110,7 +139,7 @@ pub(crate) async fn run() {
         Ok(()) | Err(Error::Lost { .. }) => {}
         Err(error) => panic!("{key}: {error:#}"),
     };
-    let calls = keys(ending).filter(|(form, _)| *form != Form::Exec);
+    let calls = keys(ending).filter(|(form, _)| !form.is_exec());
     join_all(calls.map(|call| with_poll_times(hold(call)))).await;
     router.shutdown().await;
 }
@@ -143,7 +172,7 @@ async fn hold(router: &Router, log: &Log, form: Form, key: &str) -> Result<(), E
             scoped().await
         }
         Form::With => Ok(router.with(key, async |_| work().await).await?),
-        Form::Exec => unreachable!("the CLI holds that key"),
+        Form::Exec | Form::ExecSession => unreachable!("the CLI holds that key"),
     }
 }
 

@@ -7,6 +7,14 @@ use crate::proto::time::Instant;
 /// A connection that owes a reply and completes none for this long is closed.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Replaces [`SILENCE_TIMEOUT`] for a slow server, whose handshake would take longer than the reply that it owes.
+/// It still leaves a lease with the default TTL time for a new connection to a server that has recovered.
+const SLOW_SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A server that has needed this long for a reply is slow, for [`SLOW_PERIOD`].
+const SLOW_REPLY: Duration = Duration::from_millis(500);
+const SLOW_PERIOD: Duration = Duration::from_secs(30);
+
 /// The shortest stall that postpones the closing of a connection. A busy runtime delays every timer
 /// a little but still reads the socket. The sum of those delays would keep a dead connection open
 /// until its leases had expired.
@@ -17,6 +25,7 @@ const LONG_STALL: Duration = Duration::from_secs(1);
 pub(crate) struct Silence {
     for_requests: Instant,
     for_connection: Instant,
+    slow_until: Instant,
 }
 
 impl Silence {
@@ -24,7 +33,16 @@ impl Silence {
         Self {
             for_requests: at,
             for_connection: at,
+            slow_until: Instant::default(),
         }
+    }
+
+    /// Records a reply to a request that was sent at `asked_at`.
+    pub(crate) fn end(&mut self, asked_at: Instant, now: Instant) {
+        if now >= self.for_connection.max(asked_at) + SLOW_REPLY {
+            self.slow_until = now + SLOW_PERIOD;
+        }
+        (self.for_requests, self.for_connection) = (now, now);
     }
 
     /// Discounts the time before `at`.
@@ -54,13 +72,32 @@ impl Silence {
 
     /// Returns when the connection times out.
     pub(crate) fn closes_at(self) -> Instant {
-        self.for_connection + SILENCE_TIMEOUT
+        if self.for_connection < self.slow_until {
+            self.for_connection + SLOW_SILENCE_TIMEOUT
+        } else {
+            self.for_connection + SILENCE_TIMEOUT
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_server_that_was_slow_lately_gets_more_time() {
+        let at = |millis| Instant::default() + Duration::from_millis(millis);
+        let mut silence = Silence::since(at(0));
+        for (asked, answered, closed) in [
+            (9_000, 9_400, 12_400),
+            (10_000, 10_600, 15_600),
+            (40_000, 40_001, 45_001),
+            (41_000, 41_001, 44_001),
+        ] {
+            silence.end(at(asked), at(answered));
+            assert_eq!(silence.closes_at(), at(closed));
+        }
+    }
 
     #[test]
     fn only_a_long_stall_keeps_a_silent_connection_open() {

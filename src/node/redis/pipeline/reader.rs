@@ -316,6 +316,7 @@ impl<'a> ConnectionReader<'a> {
             return Err(lossy.refusal());
         }
         self.pipeline.collect_sent(&mut self.in_flight);
+        let asked_at = self.in_flight.front().map_or(now, |oldest| oldest.sent_at);
         // The allocation is reused.
         let mut answers = std::mem::take(&mut self.answers);
         let mut completion = Completion {
@@ -343,7 +344,7 @@ impl<'a> ConnectionReader<'a> {
         };
         // C7: after a wrong length, all later replies look like more of one incomplete reply.
         if consumed + self.inbox.scanned > already_scanned {
-            self.silence = Silence::since(now);
+            self.silence.end(asked_at, now);
         }
         self.inbox.bytes.drain(..consumed);
         self.count = completion.count;
