@@ -24,8 +24,8 @@
 # version, which also creates the cluster.
 #
 # The preset `work` checks that no work runs beside the next holder, with the plainest calls and `ringlock exec`,
-# under pauses, freezes and partitions. Its control, `with`, must overlap. Its rounds take about 25 s, and `ci` begins
-# with one of them. It keeps no history.
+# under pauses, freezes, partitions and a kill by the job's name. Its control, `with`, must overlap. Its rounds take about
+# 25 s, and `ci` begins with one of them. It keeps no history.
 #
 # The preset `renewals` checks that no lease is lost needlessly: ringlock must keep a lease whenever a plain renewal loop
 # beside it had every reply within 2.5 s. Slow commands of other clients, a CPU quota and bursts of calls make the servers

@@ -1,6 +1,7 @@
 //! `exec`: a command under a lock.
 
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::ExitStatusExt;
 use std::time::Instant;
 
 use ringlock_test_support::ms;
@@ -324,7 +325,7 @@ fn exec_that_is_interrupted_while_it_waits_leaves_nothing() {
         info.contains("flags=t")
     });
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-    assert_eq!(child.wait().unwrap().code(), Some(128 + 2));
+    assert_eq!(child.wait().unwrap().signal(), Some(2));
     assert_eq!(testbed.get(0, "k").as_deref(), Some(TOKEN));
 }
 

@@ -1,5 +1,6 @@
 //! A cluster whose only processes exit at once recovers without an operator (M13).
 
+use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
 use ringlock::{Config, Router, blocking};
@@ -275,5 +276,5 @@ fn a_signal_ends_a_job_that_stays_to_begin_a_failover() {
     )
     .unwrap();
     wait_until(QUARANTINE, "it exits", || job.try_wait().unwrap().is_some());
-    assert_eq!(job.wait().unwrap().code(), Some(143));
+    assert_eq!(job.wait().unwrap().signal(), Some(15));
 }

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::{Child, ChildStderr, Command, Output, Stdio};
+use std::process::{Child, ChildStderr, Command, ExitStatus, Output, Stdio};
 
 use ringlock_test_support::{RedisServer, TEST_TIMEOUT, name, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -191,13 +191,8 @@ impl Job {
         if is_reported {
             drop(stdin);
         }
-        let status = self.child.wait().unwrap();
         let mut run = Run {
-            // As a shell reports it.
-            code: status
-                .code()
-                .or(status.signal().map(|it| 128 + it))
-                .unwrap(),
+            code: shell_code(self.child.wait().unwrap()),
             stdout: String::new(),
             stderr: String::new(),
         };
@@ -341,7 +336,7 @@ impl Running {
     pub(crate) fn end(mut self) -> Run {
         self.lines.read_to_string(&mut self.stderr).unwrap();
         Run {
-            code: self.child.wait().unwrap().code().expect("an exit code"),
+            code: shell_code(self.child.wait().unwrap()),
             stdout: String::new(),
             stderr: std::mem::take(&mut self.stderr),
         }
@@ -366,4 +361,10 @@ pub(crate) fn states(json: &Value) -> Vec<(&str, &str)> {
             )
         })
         .collect()
+}
+
+/// Returns the status as a shell reports it.
+fn shell_code(status: ExitStatus) -> i32 {
+    let killed = status.signal().map(|signal| 128 + signal);
+    status.code().or(killed).unwrap()
 }

@@ -10,6 +10,7 @@ use ringlock_proto::node::lock_table::LockTable;
 use ringlock_proto::node::message::{
     Answer, FenceCounterId, Incarnation, NodeState, NodeStatus, Reply, Request, ViewId,
 };
+use ringlock_proto::time::without_slew_margin;
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{ask, now};
 use ringlock_test_support::{RedisServer, until_ok};
@@ -83,7 +84,12 @@ impl Pair {
         {
             self.of_readers += usize::from(token.mode() != Mode::Exclusive);
         }
-        let reply = self.table.apply(now(), &request);
+        // The table's times are those of leases. Only EXPIRE sets one on a server without the slew margin.
+        let mut applied = request.clone();
+        if let Request::Expire { after, .. } = &mut applied {
+            *after = without_slew_margin(*after);
+        }
+        let reply = self.table.apply(now(), &applied);
         let text = format!("{reply:?}");
         let kind = match &reply {
             Reply::Promised(Some(_)) => "Promised(Some",

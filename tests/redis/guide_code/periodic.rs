@@ -11,17 +11,22 @@ pub async fn report_if_due(
     report: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     let period = now.duration_since(UNIX_EPOCH)?.as_secs() / 300;
-    let lease = match locks.try_acquire("report").await {
-        Err(error) if error.is_contention() => return Ok(()),
-        result => result?,
-    };
-    let last: Option<u64> = data.get("report:last-period").await?;
-    if last < Some(period) {
-        tokio::select! {
-            result = report => result?,
-            loss = lease.lost() => anyhow::bail!("the report was stopped: {loss}"),
+    let run = locks.try_acquire("report").scope(async |_lease| {
+        let last: Option<u64> = data.get("report:last-period").await?;
+        if last < Some(period) {
+            report.await?;
+            let () = data.set("report:last-period", period).await?;
         }
-        let () = data.set("report:last-period", period).await?;
+        anyhow::Ok(())
+    });
+    match run.await {
+        Err(error)
+            if error
+                .downcast_ref()
+                .is_some_and(ringlock::Error::is_contention) =>
+        {
+            Ok(())
+        }
+        result => result,
     }
-    Ok(())
 }

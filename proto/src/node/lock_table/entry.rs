@@ -180,10 +180,12 @@ impl Entry {
             Self::Exclusive(hold) if hold.token.is_of_holder(token) => hold.expires = Some(end),
             Self::Exclusive(_) => return Reply::Foreign,
             Self::Shared(readers) => {
-                if !(token.mode().is_shared() && readers.leave(token)) {
+                let mut holds = readers.holds.iter_mut();
+                let Some(hold) = holds.find(|it| it.0.is_of_holder(token)) else {
                     return Reply::Missing;
-                }
-                readers.join(token, end);
+                };
+                hold.1 = end;
+                readers.holds.sort_unstable();
             }
         }
         Reply::Released
