@@ -11,6 +11,8 @@
 mod commands;
 mod configuration;
 mod deployment;
+#[cfg(target_os = "linux")]
+mod flock;
 mod membership;
 mod recovery;
 mod screen;

@@ -1,10 +1,11 @@
 //! `elect`: a command on one host at a time.
 
-use std::io::BufRead;
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::testbed::{Job, TTL, Testbed, WAIT};
+use crate::support::testbed::{Job, TTL, Testbed, WAIT, until};
 
 /// Prints the number of its term.
 fn candidate(testbed: &Testbed, note: &str) -> Job {
@@ -38,6 +39,57 @@ fn a_leader_that_lost_its_term_is_a_candidate_again() {
     assert_eq!(run.code, 5, "{run:?}");
     assert!(run.stderr.contains(&format!("term {first}")), "{run:?}");
     assert_eq!(testbed.get(0, "scheduler"), None);
+}
+
+/// Plays systemd with the guide's unit. With `KillMode=mixed`, a stop sends TERM to the main process alone.
+#[test]
+fn the_guides_unit_reloads_the_leader_and_lets_it_finish() {
+    const GUIDE: &str = include_str!("../../../docs/guide/locking.md");
+    let setting = |name| GUIDE.lines().find_map(|it| it.strip_prefix(name)).unwrap();
+    assert_eq!(setting("KillMode="), "mixed");
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let program = testbed.folder.path().join("scheduler");
+    let traps = "trap 'echo reloaded' HUP; trap 'echo stopping; read _; exit 0' TERM";
+    std::fs::write(&program, format!("{traps}; echo leads; {WAIT}")).unwrap();
+    let start = (setting("ExecStart=").strip_prefix("/usr/local/bin/ringlock "))
+        .unwrap()
+        .replace(
+            "/etc/ringlock/ringlock.toml",
+            &testbed.file().to_string_lossy(),
+        )
+        .replace(
+            "/usr/local/bin/scheduler",
+            &format!("sh {}", program.display()),
+        );
+    testbed.amend("\nttl = \"1s\"", &format!("\nttl = \"{TTL}\""));
+    let unit = || testbed.command(&Vec::from_iter(start.split(' ')));
+    let reload = |process: &Child| {
+        let mut shell = Command::new("sh");
+        let shell = shell.args(["-c", setting("ExecReload=").trim_start_matches("/bin/")]);
+        let status = shell.env("MAINPID", process.id().to_string()).status();
+        assert!(status.unwrap().success());
+    };
+    let mut leader = Job::from_command(&testbed, unit());
+    let mut standby = unit().spawn().unwrap();
+    let mut client = testbed.servers[0].client();
+    until("the standby waits", || {
+        let clients: String = redis::cmd("CLIENT").arg("LIST").query(&mut client).unwrap();
+        clients.contains("flags=t")
+    });
+    let next_line = |job: &mut Job| (&mut job.lines).lines().next().unwrap().unwrap();
+    reload(&standby);
+    reload(&leader.child);
+    assert_eq!(next_line(&mut leader), "reloaded");
+    let holder = testbed.get(0, "scheduler");
+    leader.signal(Signal::TERM);
+    assert_eq!(next_line(&mut leader), "stopping");
+    assert_eq!(testbed.get(0, "scheduler"), holder);
+    assert_eq!(leader.end(true).code, 0);
+    let mut lines = BufReader::new(standby.stdout.take().unwrap()).lines();
+    assert_eq!(lines.next().unwrap().unwrap(), "leads");
+    kill_process(Pid::from_child(&standby), Signal::TERM).unwrap();
+    assert!(standby.wait().unwrap().success());
 }
 
 #[test]
