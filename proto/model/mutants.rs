@@ -550,10 +550,8 @@ mod proofs {
         with_a_quarantine_by_half: HalfQuarantines in EVEN_SENTINELS,
         with_a_higher_epoch_ignored: EpochIgnored in SENTINEL_FAILBACK,
         with_a_return_without_a_wait: ReturnsWithoutWait in ADDRESS_FAILBACK,
-        with_a_late_close_without_a_wait: ReturnsWithoutWait in LONG_PARTITION_HEALS,
+        with_a_close_that_ends_a_silence: CloseEndsSilence in SHORT_PARTITION_HEALS,
         with_the_default_timeout_assumed: TimeoutAssumed in SHORT_TIMEOUT,
-        with_a_short_timeout_ignored: TimeoutAssumed in VERY_SHORT_TIMEOUT,
-        with_the_output_buffer_ignored: BufferIgnored in FULL_BUFFER,
         with_a_long_proof_after_the_address_has_moved: NoLapse in ADDRESS_MOVES,
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ringlock_proto::membership::proof::{
-    Authority, Doubt, LinkLimits, Prover, Record, Replica, Replication, Resolution, SentinelReply,
+    Authority, Doubt, Prover, Record, Replica, Replication, Resolution, SentinelReply,
     SentinelVotes, Step, Times, Update, confirmation, lease_limit,
 };
 use ringlock_proto::membership::view::View;
@@ -49,10 +49,10 @@ pub(crate) enum Mutant {
     EpochIgnored,
     /// The end of a long silence is no data loss.
     ReturnsWithoutWait,
-    /// A link that has ended is taken as closed by the replica, as long as the default timeout has not passed.
+    /// The primary is taken to keep a silent replica for the default time.
     TimeoutAssumed,
-    /// Likewise, however much the primary had to buffer for it.
-    BufferIgnored,
+    /// A silence ends when the silent replica closes its link.
+    CloseEndsSilence,
     /// A single node's proof lasts as long when its address has moved as when its replica is silent.
     NoLapse,
 }
@@ -99,8 +99,8 @@ pub(crate) struct Scenario {
     address_delay: u32,
     /// When the far replica's link is closed, by its exit or by the end of a partition.
     closes_at: u32,
-    /// The primary drops a silent replica after this long, or after this many checks have written to the stream.
-    drops_after: (u32, u64),
+    /// The primary drops a silent replica after this long.
+    drops_after: u32,
 }
 
 const NEVER: u32 = 1_000;
@@ -110,7 +110,7 @@ const HORIZON: u32 = 130;
 /// The longest silence that must cost nothing.
 const HARMLESS: u32 = 20;
 
-const DEFAULT_LIMITS: (u32, u64) = (60, u64::MAX);
+const DEFAULT_TIMEOUT: u32 = 60;
 
 /// The steps of the simulation per second.
 const STEPS: u32 = 10;
@@ -127,7 +127,7 @@ pub(crate) const SENTINEL_PARTITION: Scenario = Scenario {
     failbacks: &[NEVER],
     address_delay: NEVER,
     closes_at: NEVER,
-    drops_after: DEFAULT_LIMITS,
+    drops_after: DEFAULT_TIMEOUT,
 };
 pub(crate) const SECOND_REPLICA: Scenario = Scenario {
     replicas: 2,
@@ -188,32 +188,21 @@ pub(crate) const UNSEEN_REPLICA: Scenario = Scenario {
     ..ADDRESS_MOVES
 };
 
-/// The end of the partition resets the link, and the address follows a little later.
-pub(crate) const LONG_PARTITION_HEALS: Scenario = Scenario {
+/// The promoted replica's close arrives when the partition ends. Nothing tells this from a replica's last snapshot.
+pub(crate) const SHORT_PARTITION_HEALS: Scenario = Scenario {
     promotions: &[13, 15],
     restarts: &[NEVER, 12, 20, 42],
-    closes_at: 40,
+    closes_at: 22,
     ..ADDRESS_PARTITION
 };
-/// Nothing tells this from a replica's last snapshot, so the address must follow the promotion in time (D14).
-pub(crate) const SHORT_PARTITION_HEALS: Scenario = Scenario {
-    restarts: &[NEVER],
-    closes_at: 22,
-    address_delay: 15,
-    ..LONG_PARTITION_HEALS
+pub(crate) const LONG_PARTITION_HEALS: Scenario = Scenario {
+    closes_at: 40,
+    ..SHORT_PARTITION_HEALS
 };
 pub(crate) const SHORT_TIMEOUT: Scenario = Scenario {
     restarts: &[NEVER, 20, 50],
-    drops_after: (12, u64::MAX),
+    drops_after: 7,
     ..ADDRESS_PARTITION
-};
-pub(crate) const VERY_SHORT_TIMEOUT: Scenario = Scenario {
-    drops_after: (7, u64::MAX),
-    ..SHORT_TIMEOUT
-};
-pub(crate) const FULL_BUFFER: Scenario = Scenario {
-    drops_after: (60, 40),
-    ..SHORT_TIMEOUT
 };
 
 fn at(step: u32) -> Instant {
@@ -278,10 +267,8 @@ impl Run {
         let is_closed = has_fault && matches!(fault, Fault::Close | Fault::Visit)
             || is_back
             || now == self.scenario.closes_at * STEPS;
-        let ((timeout, buffer), offset) = (self.scenario.drops_after, self.offset);
-        let is_gone = |it: &Link| {
-            is_closed || now > it.heard_at + timeout * STEPS || offset - it.offset > buffer
-        };
+        let timeout = self.scenario.drops_after * STEPS;
+        let is_gone = |it: &Link| is_closed || now > it.heard_at + timeout;
         self.links.retain(|it| !(it.is_far && is_gone(it)));
         if is_back {
             self.attach(true);
@@ -332,9 +319,7 @@ impl Run {
     }
 
     fn authority(&self) -> Authority {
-        let after_healing = (self.scenario.closes_at + 5) * STEPS;
-        let has_followed = self.now >= self.promotion + self.scenario.address_delay * STEPS
-            || self.now >= after_healing.max(self.promotion);
+        let has_followed = self.now >= self.promotion + self.scenario.address_delay * STEPS;
         match (
             self.scenario.fault == Fault::NoAuthority && self.has_fault(),
             self.scenario.sentinels.1,
@@ -352,6 +337,10 @@ impl Run {
 
     /// Checks the old primary, whose offset that advances.
     fn read(&mut self) -> Replication {
+        let has_closed = self.now >= self.scenario.closes_at * STEPS;
+        if let (Some(record), Some(Mutant::CloseEndsSilence)) = (&mut self.record, self.mutant) {
+            record.silence.take_if(|_| has_closed);
+        }
         let replica = |link: &Link| {
             let lag = u64::from((self.now - link.heard_at) / STEPS);
             let is_believed = self.is(Mutant::LagProves) && lag <= 2;
@@ -361,24 +350,12 @@ impl Run {
                 lag: lag * u64::from(!self.is(Mutant::SilenceIgnored)),
             }
         };
-        let (timeout, buffer) = self.scenario.drops_after;
-        let limits = LinkLimits {
-            time: Duration::from_secs(
-                if self.is(Mutant::TimeoutAssumed) {
-                    DEFAULT_LIMITS.0
-                } else {
-                    timeout
-                }
-                .into(),
-            ),
-            bytes: if self.is(Mutant::BufferIgnored) {
-                DEFAULT_LIMITS.1
-            } else {
-                buffer
-            },
+        let timeout = match self.mutant {
+            Some(Mutant::TimeoutAssumed) => DEFAULT_TIMEOUT,
+            _ => self.scenario.drops_after,
         };
         let mut seen = Replication {
-            limits: Some(limits),
+            timeout: Some(Duration::from_secs(timeout.into())),
             asked_at: at(self.now),
             server_time: (self.now * 1_000 / STEPS).into(),
             is_serving: self.is_serving,
@@ -559,8 +536,6 @@ fn no_lease_of_an_old_primary_outlasts_the_quarantine_of_its_successor() {
         LONG_PARTITION_HEALS,
         SHORT_PARTITION_HEALS,
         SHORT_TIMEOUT,
-        VERY_SHORT_TIMEOUT,
-        FULL_BUFFER,
     ] {
         assert!(is_safe(scenario, None), "{scenario:?}");
     }
@@ -574,18 +549,16 @@ fn a_primary_that_is_not_replaced_goes_on_granting() {
         Fault::Restart,
         Fault::NoAuthority,
     ];
-    let silent_beside_majority = (Fault::Partition, (2, 3), NEVER);
-    let last_snapshot = (Fault::Partition, (0, 0), FAULT_AT + HARMLESS);
+    let silent_beside_majority = (Fault::Partition, (2, 3));
     let harmless = faults
         .into_iter()
-        .flat_map(|it| [(it, (0, 0), NEVER), (it, (1, 3), NEVER)]);
-    for (fault, sentinels, closes_at) in harmless.chain([silent_beside_majority, last_snapshot]) {
+        .flat_map(|it| [(it, (0, 0)), (it, (1, 3))]);
+    for (fault, sentinels) in harmless.chain([silent_beside_majority]) {
         for replicas in [1, 2] {
             let scenario = Scenario {
                 fault,
                 sentinels,
                 replicas,
-                closes_at,
                 promotions: &[NEVER],
                 // A new process needs an authority, or a healthy replica.
                 restarts: if fault == Fault::NoAuthority {

@@ -30,7 +30,7 @@ fn stop(config: &Path, node: &str, is_running: bool) -> Run {
     );
     let script = (script.replace("$$", "$"))
         .replace("/usr/local/bin/ringlock", env!("CARGO_BIN_EXE_ringlock"))
-        .replace("/etc/ringlock.toml", config.to_str().unwrap());
+        .replace("/etc/ringlock/ringlock.toml", config.to_str().unwrap());
     let mut command = Command::new("/bin/sh");
     command.args(["-c", &script]).env_clear().env("NODE", node);
     command.env("SEAL_TIMEOUT", setting("Environment=SEAL_TIMEOUT="));

@@ -5,7 +5,7 @@ use ringlock_test_support::RedisServer;
 use ringlock_test_support::proxy::{Mode, Proxy};
 
 use crate::support::servers::save;
-use crate::support::testbed::{SHORT, Testbed};
+use crate::support::testbed::{SHORT, Testbed, until};
 
 #[test]
 fn a_copy_is_refused_and_its_password_stays_at_home() {
@@ -49,5 +49,30 @@ fn a_restarted_server_is_no_copy_of_itself() {
     testbed.servers[0].restart();
     testbed.configure(&[tunnel.url()], 1, SHORT);
     let run = testbed.run(&["exec", "billing", "--", "true"]);
+    assert_eq!(run.code, 0, "{run:?}");
+}
+
+#[test]
+fn the_new_primary_after_a_switchover_is_no_copy() {
+    let (old, old_port) = RedisServer::start_on_tcp(&["--repl-diskless-sync-delay", "0"]);
+    let (new, new_port) =
+        RedisServer::start_on_tcp(&["--replicaof", "127.0.0.1", &old_port.to_string()]);
+    let await_link = |replica: &RedisServer| {
+        until("the replica is linked", || {
+            replica.info("master_link_status").as_deref() == Some("up")
+        });
+    };
+    await_link(&new);
+    let testbed = Testbed::from_servers(vec![old], 1);
+    let configure = |port| testbed.configure(&[format!("redis://127.0.0.1:{port}")], 1, SHORT);
+    configure(old_port);
+    assert_eq!(testbed.run(&["init", "--now"]).code, 0);
+    let old = &testbed.servers[0];
+    until("the failover begins", || {
+        redis::cmd("FAILOVER").exec(&mut old.client()).is_ok()
+    });
+    await_link(old);
+    configure(new_port);
+    let run = testbed.run(&["readmit", "--wait"]);
     assert_eq!(run.code, 0, "{run:?}");
 }

@@ -44,10 +44,7 @@ fn a_short_timeout_and_missing_permissions() {
     assert!(findings(&testbed, "failover").contains("drops a silent replica after 15s"));
     primary.set_user("u", &["-wait", "-config"]);
     let found = findings(&testbed, "failover");
-    assert!(
-        found.contains("+wait") && found.contains("+config|get"),
-        "{found}"
-    );
+    assert!(found.contains("+wait"), "{found}");
     assert!(!found.contains("\"ok\""), "{found}");
 }
 
@@ -70,6 +67,19 @@ fn sentinels_that_do_not_answer() {
         assert!(!found.contains("no majority"), "{found}");
         found.contains(&gone) && found.contains("SENTINEL RESET main")
     });
+    for sentinel in &sentinels {
+        let mut reset = redis::cmd("SENTINEL");
+        reset
+            .arg(("RESET", "main"))
+            .exec(&mut sentinel.client())
+            .unwrap();
+    }
+    wait_until(STEP_TIMEOUT, "doctor notices the old number", || {
+        findings(&testbed, "failover").contains("2 sentinels, but routers still need half of 3")
+    });
+    assert_eq!(testbed.run(&["readmit", "a", "--wait"]).code, 0);
+    assert_eq!(testbed.run(&["exec", "k", "--", "true"]).code, 0);
+    assert!(findings(&testbed, "failover").starts_with("\"ok\""));
     sentinels.pop();
     wait_until(STEP_TIMEOUT, "doctor misses the majority", || {
         findings(&testbed, "failover").contains("no majority")

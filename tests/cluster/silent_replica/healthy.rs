@@ -156,7 +156,7 @@ enum Chore {
     Save,
     /// It exits after such a snapshot, and is started again.
     Restart,
-    /// It exits after such a snapshot.
+    /// It exits without a snapshot, as the guide advises.
     Removal,
 }
 
@@ -185,7 +185,11 @@ fn work_on(replica: &mut RedisServer, chore: Chore, end: Instant) {
     }
     assert!(
         redis::cmd("SHUTDOWN")
-            .arg("SAVE")
+            .arg(if chore == Chore::Restart {
+                "SAVE"
+            } else {
+                "NOSAVE"
+            })
             .exec(&mut client)
             .is_err()
     );

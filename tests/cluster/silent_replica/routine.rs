@@ -16,7 +16,7 @@ impl Pair {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_exits_after_a_short_silence_costs_nothing() {
+async fn a_short_silence_costs_nothing() {
     let pair = Pair::start("60").await;
     let router = pair.connect_as_admin().await;
     let guard = granted(&router, KEY).await;
@@ -33,21 +33,23 @@ async fn a_replica_that_exits_after_a_short_silence_costs_nothing() {
             .await
             .unwrap(),
     );
-    pair.link.hang_up();
+    pair.link.set(Mode::Pass);
     assert_stays_held(&guard).await;
     assert!(!pair.has_stored_silence() && is_fence_of(&router.view(), guard.fence()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_exits_after_a_long_silence_costs_a_quarantine() {
-    let pair = Pair::start("60").await;
+async fn a_silent_replica_that_closes_its_link_stays_silent() {
+    let mut pair = Pair::start("60").await;
     let router = pair.connect_as_admin().await;
     let guard = granted(&router, KEY).await;
     pair.silence_replica().await;
-    tokio::time::timeout(TIMEOUT, guard.lost()).await.unwrap();
+    // The primary would see the same if a partition ended after a promotion.
+    pair.replica.kill();
     pair.link.hang_up();
-    assert!(granted(&router, KEY).await.fence() > guard.fence());
-    assert!(!is_fence_of(&router.view(), guard.fence()));
+    tokio::time::timeout(TIMEOUT, guard.lost()).await.unwrap();
+    let error = router.try_acquire("other").await.unwrap_err();
+    assert!(error.to_string().contains("is silent"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 pub use self::authority::{Authority, Doubt, SentinelReply, SentinelVotes};
-pub use self::record::{LinkLimits, Record, Replica, Replication, Silence, Update};
+pub use self::record::{Record, Replica, Replication, Silence, Update};
 use crate::membership::configuration::view::View;
 use crate::time::{Instant, stop_margin};
 

@@ -67,7 +67,7 @@ struct Readmitted {
     /// Whether the command should also move keys, as a router would.
     #[serde(skip)]
     has_failover: bool,
-    /// Whether a named node lacks a proof or its last replica, even if it grants locks.
+    /// Whether a named node lacks a proof or its last replica, or may have fewer sentinels now, even if it grants locks.
     #[serde(skip)]
     gives_up_replica: bool,
 }
@@ -186,7 +186,9 @@ async fn poll(options: &Options, config: &Config) -> Result<Readmitted, Failure>
                     it.facts.info("connected_slaves") == Some("0") && it.facts.is_replicated();
                 it.doubt.is_some() || has_left
             };
-            options.nodes.contains(&it.name) && it.seen.as_ref().is_ok_and(lacks_replica)
+            let may_recount = it.resolved_address().is_some();
+            options.nodes.contains(&it.name)
+                && (may_recount || it.seen.as_ref().is_ok_and(lacks_replica))
         }),
         unrecorded_moves: snapshot.unrecorded_moves(),
         settled_in: settled_in.filter(|_| out.iter().all(only_settles)),

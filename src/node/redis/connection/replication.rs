@@ -13,9 +13,9 @@ use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::{ErrorReply, malformed_reply, unexpected};
-use crate::node::redis::resp::parser::{Replies, Value, read_text, split_replies};
+use crate::node::redis::resp::parser::{Replies, Value, read_text};
 use crate::proto::membership::data_loss::OnDataLoss;
-use crate::proto::membership::proof::{LinkLimits, Record, Replica, Replication, Update};
+use crate::proto::membership::proof::{Record, Replica, Replication, Update};
 use crate::proto::node::message::NodeError;
 use crate::telemetry::events;
 
@@ -119,7 +119,7 @@ impl ReplicationCheck {
         if seen.needs_details() {
             seen.link_ages = link_ages(link).await?;
             if self.may_read_settings {
-                seen.limits = link_limits(link).await?;
+                seen.timeout = replication_timeout(link).await?;
             }
         }
         if update.is_some_and(|it| it.is_data_loss && seen.record.as_ref() == Some(&it.record)) {
@@ -179,7 +179,7 @@ impl Identity {
             syncs: self.syncs(),
             replicas: self.replicas().collect(),
             link_ages: None,
-            limits: None,
+            timeout: None,
             record: stored.filter(|it| it.run_id == run_id).map(|it| it.record),
         }
     }
@@ -206,38 +206,16 @@ async fn link_ages(link: &mut impl Link) -> Result<Option<Vec<u64>>, NodeError> 
     }))
 }
 
-/// Returns [`Replication::limits`].
-pub(crate) async fn link_limits(link: &mut impl Link) -> Result<Option<LinkLimits>, NodeError> {
+/// Returns [`Replication::timeout`].
+pub(crate) async fn replication_timeout(
+    link: &mut impl Link,
+) -> Result<Option<Duration>, NodeError> {
     let mut question = Vec::new();
-    for name in ["repl-timeout", "client-output-buffer-limit"] {
-        command(&mut question, &[b"CONFIG", b"GET", name.as_bytes()]);
-    }
-    let answers = link.send(question, 2).await?;
-    let [timeout, buffers] = split_replies(&answers).map(|reply| {
-        let mut values = Replies::new(reply);
-        let (_list, _name) = (values.next(), values.bulk());
-        values.bulk().and_then(read_text::<String>)
-    });
-    Ok(timeout
-        .zip(buffers)
-        .and_then(|(timeout, buffers)| parse_limits(&timeout, &buffers)))
-}
-
-fn parse_limits(timeout: &str, buffers: &str) -> Option<LinkLimits> {
-    let words = buffers
-        .split(' ')
-        .skip_while(|it| !["slave", "replica"].contains(it));
-    let mut numbers = words.skip(1).map(|it| it.parse::<u64>().ok());
-    let (hard, soft, soft_seconds) = (numbers.next()??, numbers.next()??, numbers.next()??);
-    let mut seconds: u64 = timeout.parse().ok()?;
-    if soft > 0 {
-        seconds = seconds.min(soft_seconds);
-    }
-    Some(LinkLimits {
-        time: Duration::from_secs(seconds),
-        // The limit counts allocated memory, which is more than the bytes in it.
-        bytes: if hard == 0 { u64::MAX } else { hard / 2 },
-    })
+    command(&mut question, &[b"CONFIG", b"GET", b"repl-timeout"]);
+    let answer = link.send(question, 1).await?;
+    let mut values = Replies::new(&answer);
+    let (_list, _name) = (values.next(), values.bulk());
+    Ok(values.bulk().and_then(read_text).map(Duration::from_secs))
 }
 
 /// Parses a replica's line of INFO. Returns `None` for a backup tool, which announces no port.
@@ -255,21 +233,6 @@ fn parse_replica(line: &str) -> Option<Replica> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_earlier_of_two_limits_drops_a_replica() {
-        let limits = |timeout, replica: &str| {
-            let found = parse_limits(timeout, &format!("normal 0 0 0 {replica} pubsub 8 4 1"));
-            found.map(|it| (it.time.as_secs(), it.bytes))
-        };
-        assert_eq!(limits("90", "slave 256 64 60"), Some((60, 128)));
-        assert_eq!(limits("15", "replica 256 64 60"), Some((15, 128)));
-        assert_eq!(limits("90", "slave 0 0 0"), Some((90, u64::MAX)));
-        assert_eq!(
-            limits("90", "other 0 0 0").or(limits("", "slave 0 0 0")),
-            None
-        );
-    }
 
     #[test]
     fn backups_and_the_record_of_another_run_do_not_count() {

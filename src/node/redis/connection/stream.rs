@@ -65,6 +65,17 @@ impl Stream {
         }
     }
 
+    /// Returns the address of the other end of a TCP connection.
+    pub(crate) fn peer(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(stream) => stream.peer_addr().ok(),
+            #[cfg(unix)]
+            Self::Unix(_) => None,
+            #[cfg(feature = "tls-no-provider")]
+            Self::Tls(stream) => stream.get_ref().0.peer_addr().ok(),
+        }
+    }
+
     /// Splits the stream into a reading end and a writing end.
     pub(crate) fn into_ends(self) -> (Receiver, Sender) {
         let (receiver, socket) = match self {

@@ -1,5 +1,6 @@
 //! Recognizes a server that was restored from the backup of a node that still runs (C19).
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Server;
@@ -53,20 +54,29 @@ impl Server {
                 member.name, member.address
             ),
             remedy: format!(
-                "if it was restored from a backup and is to be a cluster of its own, delete its keys {}; to join the original, use that address; if the node has moved, stop the old server",
+                "if the node has moved, stop the old server; to join the original, use that address; if this server was restored from a backup and is to be a cluster of its own, delete its keys {}",
                 keys.join(" ")
             ),
         })
     }
 
-    /// Returns true if `other` is another server, without sending it a password. Any server answers an unknown protocol
+    /// Returns true if `other` is another server and no replica of this one, without sending it a password. Any server answers an unknown protocol
     /// version before the login, and counts that rare error.
     async fn differs_from(&self, other: &Self, attempt: &Attempt) -> Option<bool> {
         let mut own = Exchange::open(&self.address, attempt).await.ok()?;
         let before = protocol_errors(&mut own).await?;
+        let replication = info(&mut own, b"replication").await?;
         let located = other.address.locate(attempt).await.ok()?;
         let target = located.as_ref().unwrap_or(&other.address.target);
         let stream = Stream::open(target, &other.address, attempt).await.ok()?;
+        // After a switchover, the old primary follows the new one.
+        let is_follower = |peer: SocketAddr| {
+            let line = format!("ip={},port={},", peer.ip(), peer.port());
+            String::from_utf8_lossy(&replication).contains(&line)
+        };
+        if stream.peer().is_some_and(is_follower) {
+            return Some(false);
+        }
         let mut anonymous = Exchange::resume(stream, &other.address);
         let reply = anonymous
             .ask(|out| command(out, &[b"HELLO", b"0"]), 1)
@@ -79,15 +89,13 @@ impl Server {
 
 /// Returns the server's count of that error as text, or `None` if it hides such counts.
 async fn protocol_errors(exchange: &mut Exchange<'_>) -> Option<String> {
-    let reply = exchange
-        .ask(|out| command(out, &[b"INFO", b"errorstats"]), 1)
-        .await
-        .ok()?;
+    let section = info(exchange, b"errorstats").await;
     let mut counts = Identity::default();
-    counts.parse_section(
-        Replies::new(&reply)
-            .bulk()
-            .filter(|it| it.starts_with(b"# Errorstats"))?,
-    );
+    counts.parse_section(&section.filter(|it| it.starts_with(b"# Errorstats"))?);
     Some(counts.fact("errorstat_NOPROTO").unwrap_or_default().into())
+}
+
+async fn info(exchange: &mut Exchange<'_>, section: &[u8]) -> Option<Vec<u8>> {
+    let reply = exchange.ask(|out| command(out, &[b"INFO", section]), 1);
+    Some(Replies::new(&reply.await.ok()?).bulk()?.to_vec())
 }

@@ -7,7 +7,7 @@ use crate::node::redis::connection::address::ConnectTarget;
 use crate::node::redis::connection::attempt::Attempt;
 use crate::node::redis::connection::authority::Primary;
 use crate::node::redis::connection::clock_monitor;
-use crate::node::redis::connection::replication::link_limits;
+use crate::node::redis::connection::replication::replication_timeout;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::parser::Replies;
 use crate::proto::escape::shell_quote;
@@ -42,7 +42,11 @@ impl Inspector<'_> {
     }
 
     /// Returns what would cost this node its proof after an ordinary event, each with its remedy. Writes nothing.
-    pub async fn proof_risks(&mut self, facts: &Facts) -> Result<Vec<(String, String)>, NodeError> {
+    pub async fn proof_risks(
+        &mut self,
+        node: &str,
+        facts: &Facts,
+    ) -> Result<Vec<(String, String)>, NodeError> {
         let (server, mut risks) = (self.server, Vec::new());
         let Some(mut seen) = self.replication(facts).await? else {
             return Ok(risks);
@@ -54,9 +58,18 @@ impl Inspector<'_> {
                 Attempt::for_authority(server.options.connect_timeout)
             });
             let authority = server.address.ask_peers(primary, &attempt()).await;
-            if authority == Some(Authority::TooFewSentinels) {
-                let detail = "no majority of the sentinels answers, so a backup or a restart of a replica can stop all locks";
-                risks.push((detail.into(), "make a majority of them reachable".into()));
+            let recount = format!("run `ringlock readmit {} --wait`", shell_quote(node));
+            let recorded = seen.record.as_ref().map_or(0, |it| it.sentinels);
+            match authority {
+                Some(Authority::TooFewSentinels) => risks.push((
+                    "no majority of the sentinels answers, so a backup or a restart of a replica can stop all locks".into(),
+                    format!("make a majority of them reachable; or, if you have reduced their number, {recount}"),
+                )),
+                Some(Authority::Sentinels { sentinels, .. }) if sentinels < recorded => risks.push((
+                    format!("there are {sentinels} sentinels, but routers still need half of {recorded}"),
+                    recount.clone(),
+                )),
+                _ => {}
             }
             let silent = Vec::from_iter(service.silent_sentinels(primary, &attempt()).await);
             if !silent.is_empty() {
@@ -65,7 +78,7 @@ impl Inspector<'_> {
                     silent.join(", ")
                 );
                 let reset = format!("SENTINEL RESET {}", shell_quote(&service.name));
-                risks.push((detail, format!("start them; or, if they no longer exist, send {reset} to each of the others, 30 s apart")));
+                risks.push((detail, format!("start them; or, if they no longer exist, send {reset} to each of the others, 30 s apart, and then {recount}")));
             }
             if authority.is_some() {
                 return Ok(risks);
@@ -81,21 +94,14 @@ impl Inspector<'_> {
             let detail = "the server refuses WAIT, so slow queries on a replica can stop all locks";
             risks.push((detail.into(), "allow the user +wait".into()));
         }
-        let limits = if facts.identity.counts_subcommands() {
-            self.with(async |it| link_limits(it).await).await?
-        } else {
-            None
-        };
-        match limits {
-            None => risks.push((
-                "routers cannot read repl-timeout, so locks stop until `ringlock readmit` if a replica is removed after a long snapshot".into(),
-                "allow the user +config|get, on Redis 7 or later; or nothing, if the service does not offer that".into(),
-            )),
-            Some(limits) if limits.time < MIN_REPLICATION_TIMEOUT => risks.push((
-                format!("the server drops a silent replica after {:?}, so a partition can go unnoticed and give a key two holders", limits.time),
-                "set repl-timeout, and the seconds of the replicas' client-output-buffer-limit, to 60 or more".into(),
-            )),
-            Some(_) => {}
+        if facts.identity.counts_subcommands()
+            && let Some(timeout) = self.with(async |it| replication_timeout(it).await).await?
+            && timeout < MIN_REPLICATION_TIMEOUT
+        {
+            risks.push((
+                format!("the server drops a silent replica after {timeout:?}, so a partition can go unnoticed and give a key two holders"),
+                "set repl-timeout to 60 or more".into(),
+            ));
         }
         Ok(risks)
     }

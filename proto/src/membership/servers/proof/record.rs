@@ -33,15 +33,6 @@ impl Replica {
     }
 }
 
-/// A primary keeps a silent replica's link at least this long, and for at least this many unacknowledged bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LinkLimits {
-    /// The time.
-    pub time: Duration,
-    /// The bytes.
-    pub bytes: u64,
-}
-
 /// One check of a primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replication {
@@ -60,8 +51,8 @@ pub struct Replication {
     /// The seconds since each replica or backup tool connected. Read only if [`Self::needs_details`], and
     /// if the user is allowed to.
     pub link_ages: Option<Vec<u64>>,
-    /// When the server drops a replica. Read like [`Self::link_ages`].
-    pub limits: Option<LinkLimits>,
+    /// The server's `repl-timeout`, after which it drops a silent replica. Read like [`Self::link_ages`].
+    pub timeout: Option<Duration>,
     /// The record of this run of the server.
     pub record: Option<Record>,
 }
@@ -80,7 +71,7 @@ pub struct Record {
     pub syncs: u64,
     /// The server's time at which a replica was found to have left, until the address has had time to follow.
     pub left_at: Option<u64>,
-    /// Set from when a replica falls silent until it is back, or has closed its link.
+    /// Set from when a replica falls silent until it is back.
     pub silence: Option<Silence>,
     /// A late replica that has not acknowledged this offset was replaced, or given up by an operator.
     pub dismissed_below: u64,
@@ -97,9 +88,6 @@ pub struct Silence {
     pub offset: u64,
     /// How many replicas must acknowledge more than that.
     pub replicas: usize,
-    /// The lowest offset that a replica had acknowledged then.
-    #[serde(default)]
-    pub acknowledged: u64,
 }
 
 /// A change of the record. It must be stored only over the record that it was derived from.
@@ -136,10 +124,10 @@ impl Replication {
         self.has_late_replica() && self.stored_silence().is_none()
     }
 
-    /// Returns true if a decision depends on [`Self::link_ages`] and [`Self::limits`].
+    /// Returns true if a decision depends on [`Self::link_ages`] and [`Self::timeout`].
     pub fn needs_details(&self) -> bool {
         match self.stored_silence() {
-            Some(silence) => self.are_back(silence) || !self.has_late_replica(),
+            Some(silence) => self.has_ended(silence),
             None => self.has_late_replica(),
         }
     }
@@ -236,6 +224,9 @@ impl Replication {
             }
             if !is_located && self.replicas.iter().all(|it| has_doubt && it.is_late()) {
                 (record.replicas, record.syncs, record.left_at) = (0, self.syncs, None);
+            } else if !has_doubt && record.sentinels > 0 {
+                // Until the sentinels have been counted again, the replicas prove nothing.
+                (record.sentinels, record.left_at) = (0, Some(self.server_time));
             } else if !has_doubt {
                 return None;
             }
@@ -245,7 +236,7 @@ impl Replication {
         record.dismissed_below = silence.offset.saturating_add(1);
         let is_data_loss = match resolution {
             // A promotion would have ended the link.
-            _ if record.syncs == self.syncs && self.are_back(&silence) => false,
+            _ if record.syncs == self.syncs => false,
             // A successor's quarantine is not over, and the address has time left to follow.
             Resolution::Checked(Times {
                 max_ttl: Some(max_ttl),
@@ -263,34 +254,20 @@ impl Replication {
         self.update(record, is_data_loss)
     }
 
-    /// Returns how long a `silence` that has ended can have lasted: until the newest link was made, if that has ended it.
+    /// Returns how long a `silence` that has ended can have lasted: until the newest link was made.
     fn length_of(&self, silence: &Silence) -> Duration {
-        let ages = self
-            .link_ages
-            .iter()
-            .flatten()
-            .filter(|_| self.are_back(silence));
-        let newest = Duration::from_secs(ages.min().copied().unwrap_or(0));
+        let newest = self.link_ages.iter().flatten().min();
+        let newest = Duration::from_secs(newest.copied().unwrap_or(0));
         (self.age_of(silence.since)).saturating_sub(newest.saturating_sub(ROUNDING))
     }
 
-    fn has_ended(&self, silence: &Silence) -> bool {
-        self.are_back(silence) || self.have_closed(silence)
-    }
-
     /// Returns true if as many replicas have acknowledged again as before `silence`.
-    fn are_back(&self, silence: &Silence) -> bool {
+    ///
+    /// A closed link does not end a silence. A replica that was promoted in a partition closes its link when the
+    /// partition ends, exactly as one does that exits after a long snapshot.
+    fn has_ended(&self, silence: &Silence) -> bool {
         let is_back = |it: &&Replica| it.offset > silence.offset;
         self.replicas.iter().filter(is_back).count() >= silence.replicas
-    }
-
-    /// Returns true if the silent replicas are gone, although the primary cannot have dropped them yet.
-    fn have_closed(&self, silence: &Silence) -> bool {
-        let unsent = self.offset.saturating_sub(silence.acknowledged);
-        let would_keep = |it: LinkLimits| {
-            self.age_of(silence.since) + 2 * ROUNDING < it.time && unsent < it.bytes
-        };
-        !self.has_late_replica() && self.limits.is_some_and(would_keep)
     }
 
     fn stored_silence(&self) -> Option<&Silence> {
@@ -299,7 +276,7 @@ impl Replication {
 
     /// Returns the silence that is stored, or else the one that begins now.
     fn silence(&self, times: Times) -> Option<Silence> {
-        let delay = (self.limits).map_or(times.silence(), |it| times.silence().min(it.time / 2));
+        let delay = (self.timeout).map_or(times.silence(), |it| times.silence().min(it / 2));
         let is_silent = |it: &&Replica| Duration::from_secs(it.lag) >= delay;
         // A replica that has attached since is the silent one's replacement.
         let older = |silent: &Replica| match &self.link_ages {
@@ -311,7 +288,6 @@ impl Replication {
             since: self.server_time.saturating_sub(it.lag.saturating_mul(1000)),
             offset: self.offset,
             replicas: self.counted().count().min(older(it)).max(1),
-            acknowledged: self.counted().map(|it| it.offset).fold(it.offset, u64::min),
         });
         self.stored_silence().cloned().or(found)
     }

@@ -26,7 +26,7 @@ pub(super) async fn check(
             .as_ref()
             .map(|it| (detail.into(), it.describe(name)));
         // The other checks report a server that fails.
-        let risks = seen.inspector.proof_risks(&seen.facts).await;
+        let risks = seen.inspector.proof_risks(name, &seen.facts).await;
         for (detail, remedy) in doubt.into_iter().chain(risks.unwrap_or_default()) {
             has_doubt = true;
             report.warn(CHECK, Some(name), detail, remedy);
