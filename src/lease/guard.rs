@@ -499,7 +499,7 @@ impl Guard {
             let outcome = self.lifecycle().await_tasks(outcome, limit).await;
             outcome.unwrap_or(Some(ReleaseOutcome::UNANSWERED))
         } else {
-            if lease.read(LeaseState::renewed_until).is_some() {
+            if lease.read(LeaseState::renewed_until) > Some(now) {
                 lease.end_signaled().await;
             }
             None

@@ -5,6 +5,7 @@
 //!
 //! 1. If a signal has ended the command, the rest of the job gets TERM, and only a daemon survives. flock leaves the rest
 //!    running, but that rest keeps its lock. Under `exec` it would run beside the next holder.
+//!    `su` passes that TERM on, so its step can get it twice.
 //! 2. If the wrapper is killed, the job is killed at once, for the same reason. Again a daemon survives.
 //!
 //! A process that is left behind also keeps flock's lock, and never that of `exec`; `commands::exec` tests that.
@@ -86,9 +87,9 @@ fn a_pipeline() {
 #[test]
 fn a_step_under_su() {
     let script = if geteuid().is_root() {
-        "su root -s /bin/sh -c 'exec sh actor step'; exit 5"
+        "su root -s /bin/sh -c 'exec sh actor guest'; exit 5"
     } else {
-        "setsid sh actor step; exit 5"
+        "setsid sh actor guest; exit 5"
     };
     compare_all(script, 1);
 }

@@ -42,7 +42,7 @@ pub enum TtlError {
     },
     /// The minimum hold time exceeds `max_ttl`, and the lease would not be renewed for that long.
     #[error(
-        "at_least = {at_least:?} is above max_ttl = {max:?}: the lease must be renewed for that long, so use keep_alive, without a shorter max_hold"
+        "at_least = {at_least:?} is above max_ttl = {max:?}: the lease must be renewed for the difference, so allow that with a longer max_hold, or in code with keep_alive"
     )]
     MinHoldTooLong {
         /// The minimum hold time that was refused.

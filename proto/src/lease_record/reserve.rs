@@ -60,7 +60,7 @@ impl Reserve {
     /// Fails if the entry TTL would exceed `max`, the cluster's maximum.
     pub fn check(&self, ttl: Ttl, max: Duration, renewable: Duration) -> Result<(), TtlError> {
         let at_least = self.at_least;
-        if at_least > max.max(renewable) {
+        if at_least > max && at_least - max >= renewable {
             return Err(TtlError::MinHoldTooLong { at_least, max });
         }
         Ttl::new(ttl.get().saturating_add(self.grace), max).map(drop)

@@ -21,6 +21,8 @@ impl Lease {
         let (lease, router) = (Arc::clone(self), Arc::clone(leases));
         leases.executor.spawn(async move {
             clock::within(Some(until), lease.ended()).await;
+            // The holder may see the end, and shut the router down, before EXPIRE is sent.
+            let _release = lease.context.outstanding.start();
             lease.leave(clock::now());
             drop(router);
         });

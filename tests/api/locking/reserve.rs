@@ -116,7 +116,7 @@ async fn what_the_cluster_does_not_grant_is_refused() {
     let router = cluster.router(1).await;
     for acquire in [
         router.acquire(KEY).ttl(LONG).at_least(2 * LONG),
-        router.acquire(KEY).max_hold(LONG).at_least(2 * LONG),
+        router.acquire(KEY).max_hold(LONG).at_least(3 * LONG),
         router.acquire(KEY).ttl(LONG).grace(LONG),
         router.acquire(KEY).grace(Duration::MAX),
     ] {
@@ -124,6 +124,9 @@ async fn what_the_cluster_does_not_grant_is_refused() {
         assert!(matches!(refused, Error::Ttl(_)), "{refused}");
     }
     assert!(router.acquire(KEY).ttl(LONG).grace(LONG / 2).await.is_ok());
+    // The servers keep the key for the last `max_ttl`.
+    let renewed = router.acquire("other").max_hold(LONG).at_least(2 * LONG);
+    assert!(renewed.await.is_ok());
 }
 
 #[tokio::test]

@@ -72,10 +72,10 @@ fn the_guides_unit_reloads_the_leader_and_lets_it_finish() {
     };
     let mut leader = Job::from_command(&testbed, unit());
     let mut standby = unit().spawn().unwrap();
-    let mut client = testbed.servers[0].client();
     until("the standby waits", || {
-        let clients: String = redis::cmd("CLIENT").arg("LIST").query(&mut client).unwrap();
-        clients.contains("flags=t")
+        let locks = testbed.run(&["locks", "--key", "scheduler", "--json"]);
+        let waiting = &locks.json()["keys"][0]["waiting"];
+        waiting.as_array().is_some_and(|it| it.len() == 1)
     });
     let next_line = |job: &mut Job| (&mut job.lines).lines().next().unwrap().unwrap();
     reload(&standby);

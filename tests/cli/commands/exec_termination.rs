@@ -1,11 +1,12 @@
 //! If `exec` dies or is stopped, its command ends and never overlaps with the next holder.
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
 
-use crate::support::testbed::{Job, Testbed, until};
+use crate::support::testbed::{Job, Testbed, WAIT, until};
 
 /// The ttl of a lock that is left to expire.
 const TTL: &str = "3s";
@@ -316,4 +317,42 @@ fn what_a_command_leaves_running_is_left_untouched() {
         kill_process(pid, Signal::KILL).unwrap();
         assert_eq!(testbed.get(0, "k"), None);
     }
+}
+
+#[test]
+fn a_step_that_has_got_the_signal_of_its_group_finishes_its_cleanup() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let cleanup = "trap - TERM; sleep 1; echo cleaned; exit";
+    let script = format!(
+        "sh -c \"trap '{cleanup}' TERM; echo ready; {}\"; exit",
+        WAIT.replace('$', "\\$")
+    );
+    let mut command = testbed.command(&["exec", "k", "--ttl", "20s", "--", "sh", "-c", &script]);
+    command.process_group(0);
+    let job = Job::from_command(&testbed, command);
+    kill_process_group(Pid::from_child(&job.child), Signal::TERM).unwrap();
+    let run = job.end(false);
+    assert_eq!((run.code, &*run.stdout), (143, "cleaned\n"), "{run:?}");
+}
+
+#[test]
+fn a_daemon_that_is_started_after_a_signal_survives_and_no_helper_does() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let file = testbed.folder.path().join("daemon");
+    let daemon = format!(
+        "setsid -f sh -c \"echo \\$\\$ >{0}; exec sleep 60\" >/dev/null 2>&1; until [ -s {0} ]; do sleep 0.05; done",
+        file.display()
+    );
+    let script = format!("trap '{daemon}; exit 0' INT; echo ready; {WAIT}");
+    let job = Job::start(&testbed, &["k", "--ttl", "20s"], &script);
+    let helpers = children(Pid::from_child(&job.child));
+    job.signal(Signal::INT);
+    assert_eq!(job.end(false).code, 0);
+    let daemon = std::fs::read_to_string(file).unwrap().trim().parse();
+    let daemon = Pid::from_raw(daemon.unwrap()).unwrap();
+    assert!(!is_dead(daemon));
+    kill_process(daemon, Signal::KILL).unwrap();
+    assert!(helpers.iter().all(|&it| test_kill_process(it).is_err()));
 }

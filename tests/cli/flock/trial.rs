@@ -14,6 +14,8 @@ use tempfile::TempDir;
 
 use crate::support::testbed::{Testbed, until};
 
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlock");
+
 /// A process that records its signals. The one called `service` survives them, and the others end by the first. It runs
 /// until the pipe `hold` is closed.
 const ACTOR: &str = r#"
@@ -64,14 +66,16 @@ impl Outcome {
         }
     }
 
-    /// When a job ends, an actor that is still dying of its signal may get TERM too.
+    /// USR1 and USR2 ask nobody to stop, so an actor that is still dying of one may get TERM too.
     pub(super) fn is_like(&self, expected: &Self) -> bool {
         let has_signals = |(actor, wanted): (&String, &Vec<String>)| {
             let mut got = self.signals[actor].clone();
-            let may_get_term = self.has_ended && !self.survivors.contains(actor);
-            let term = got.iter().position(|it| it == "TERM");
-            if let Some(index) = term.filter(|_| may_get_term && got.len() > wanted.len().max(1)) {
-                got.remove(index);
+            if self.has_ended && got.first().is_some_and(|it| it.starts_with("USR")) {
+                got.pop_if(|it| it == "TERM");
+            }
+            // The step under `su`.
+            if self.has_ended && actor == "guest" {
+                got.dedup_by(|a, b| a == "TERM" && b == "TERM");
             }
             got == *wanted
         };
@@ -105,7 +109,7 @@ impl Trial {
         let hold = File::options().read(true).write(true).open(pipe).unwrap();
         let mut command = Command::new("setsid");
         command.current_dir(&folder).env_remove("PWD");
-        command.env("RINGLOCK", env!("CARGO_BIN_EXE_ringlock"));
+        command.env("RINGLOCK", PROGRAM);
         command.env("RINGLOCK_CONFIG", testbed.file());
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let terminal = has_terminal.then(|| {
@@ -146,10 +150,31 @@ impl Trial {
         match target {
             Target::Wrapper => kill_process(wrapper, signal).unwrap(),
             Target::Group => kill_process_group(getpgid(Some(wrapper)).unwrap(), signal).unwrap(),
-            Target::Everyone => {
-                let processes = self.processes.iter();
-                processes.for_each(|&it| _ = kill_process(it, signal));
-            }
+            Target::Everyone => self.send_to_all(signal),
+        }
+    }
+
+    /// A busy machine can stall this thread between two processes. So that ringlock still sees a single event, its
+    /// supervisors stand still meanwhile, and it gets the signal last.
+    fn send_to_all(&self, signal: Signal) {
+        let having = |start: &str| {
+            let line = |pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            let processes = self.processes.iter().copied();
+            Vec::from_iter(processes.filter(|&it| line(it).starts_with(start)))
+        };
+        let (supervisors, mut wrappers) = (having("lease-keeper"), having(PROGRAM));
+        let mut others = self.processes.clone();
+        others.retain(|it| !wrappers.contains(it));
+        wrappers.reverse();
+        for (processes, signal) in [
+            (&supervisors, Signal::STOP),
+            (&others, signal),
+            (&wrappers, signal),
+            (&supervisors, Signal::CONT),
+        ] {
+            processes
+                .iter()
+                .for_each(|&it| _ = kill_process(it, signal));
         }
     }
 

@@ -2,7 +2,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use redis::AsyncCommands;
 use redis::aio::MultiplexedConnection;
-use ringlock::Router;
+use ringlock::{Error, Router};
 
 pub async fn report_if_due(
     locks: &Router,
@@ -20,13 +20,7 @@ pub async fn report_if_due(
         anyhow::Ok(())
     });
     match run.await {
-        Err(error)
-            if error
-                .downcast_ref()
-                .is_some_and(ringlock::Error::is_contention) =>
-        {
-            Ok(())
-        }
+        Err(error) if error.downcast_ref().is_some_and(Error::is_contention) => Ok(()),
         result => result,
     }
 }

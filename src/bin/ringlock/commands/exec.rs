@@ -59,16 +59,17 @@ const NEXT_TERM_DELAY: Duration = Duration::from_millis(250);
 ///
 /// (2) While the lock is held, the command gets each INT, TERM, HUP, QUIT, USR1 and USR2 once, as it would without
 /// ringlock. After TERM it may take as long as it needs, unless you give --grace. If a signal ends it, the rest of the job
-/// gets TERM, and KILL after the grace period. ringlock keeps the lock until then, and ends as the command did.
+/// gets TERM, unless it is handling that signal itself, and KILL after the grace period. ringlock keeps the lock until then, and ends as the command did.
 ///
 /// (3) If the lock is lost, or ringlock is suspended until it expires, the whole job gets --signal, and is killed before the
 /// key can be granted again. If ringlock is killed, even by its name or the job's, the job is killed at once.
 ///
 /// (4) The key stays locked for --at-least, and is then free, even if ringlock has exited. If more than max_ttl of that time
-/// is left when the command ends, ringlock stays until it is not.
+/// is left when the command ends, ringlock stays until it is not. Stopping ringlock shortens such a hold.
 ///
 /// No wrapper can stop a process of another user (sudo), work that the job has handed to a service (docker, ssh), or the job
-/// of a key that was released by force in time. If ringlock and its helper `lease-keeper` are killed together, only the command dies. On
+/// of a key that was released by force in time. If ringlock and its helper `lease-keeper` are killed together, as by the path of their
+/// executable, only the command dies. A signal that is sent to ringlock and to the command, as by `pkill -f`, reaches the command twice. On
 /// systems other than Linux, the job is only the command's process group.
 ///
 /// With a terminal, the command stays in ringlock's process group, so Ctrl-C, Ctrl-Z, fg and bg work. Without one, it leads its own.
@@ -372,16 +373,20 @@ async fn run_round(
     let rest = (options.at_least.unwrap_or_default()).saturating_sub(granted_at.elapsed());
     let stay = rest.saturating_sub(router.view().max_ttl());
     if let (Ok((end, None)), false) = (&outcome, stay.is_zero()) {
-        let (end, lost) = (*end, None);
+        let (end, lost, leave_at) = (*end, None, Instant::now() + stay);
+        let mut outcome = RoundOutcome::Over { granted, end, lost };
         // After a stop, the key lasts only for the lease.
         if !signals.exit_requested() {
             output.note(&format!("the command has ended; renewing the lock for another {}, because --at-least exceeds max_ttl", span(stay)));
             tokio::select! {
                 _ = guard.release() => {}
-                _ = signals.end(|_| false) => {}
+                signal = signals.end(|it| !asks_to_stop(it)) => outcome = RoundOutcome::Signalled(signal),
             }
         }
-        return Ok(RoundOutcome::Over { granted, end, lost });
+        if Instant::now() + Duration::from_secs(1) < leave_at {
+            output.warn("the lock ends before --at-least is over, so another host may run the command again");
+        }
+        return Ok(outcome);
     }
     let (end, lost) = release(guard, outcome).await?;
     Ok(RoundOutcome::Over { granted, end, lost })

@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
+use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::pin::pin;
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -19,7 +20,7 @@ use super::held::Held;
 use super::program::refuse;
 use super::signals::Signals;
 use super::supervisor::{self, SUPERVISOR, this_program};
-use super::tree::descendants;
+use super::tree::{children, descendants};
 use super::wire::{Frame, queue, send_with_fd};
 use super::witness::Witness;
 use crate::output::{Exit, Failure, Output};
@@ -47,9 +48,22 @@ pub(super) enum End {
 
 /// A supervisor that has not started its command yet.
 pub(super) struct Supervisor {
+    process: Child,
     socket: UnixStream,
     is_group: bool,
     witness: Option<Witness>,
+    /// The children that this process had before, as after `sidecar & exec ringlock`.
+    inherited: Vec<Pid>,
+}
+
+/// Waits for the supervisor. Otherwise it could stay as a zombie, and `time` would miss the job's CPU time.
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::set_child_subreaper(None);
+        let _ = self.socket.shutdown(Shutdown::Both);
+        let _ = self.process.wait();
+    }
 }
 
 impl Supervisor {
@@ -64,6 +78,7 @@ impl Supervisor {
         output: Output,
     ) -> Result<Self, Failure> {
         let (mut socket, other) = UnixStream::pair()?;
+        let inherited = children().iter().map(|it| it.pid).collect();
         // If the supervisor dies, this process inherits the job.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
@@ -72,7 +87,7 @@ impl Supervisor {
         if output.is_structured() {
             command.stdout(Stdio::from(std::io::stderr()));
         }
-        command
+        let process = command
             .stdin(OwnedFd::from(other))
             .spawn()
             .map_err(|error| {
@@ -88,7 +103,9 @@ impl Supervisor {
         };
         orders.write(&mut socket)?;
         Ok(Self {
+            process,
             socket,
+            inherited,
             is_group,
             witness: Witness::spawn().ok(),
         })
@@ -226,7 +243,7 @@ impl Job {
             let _ = kill(pid, Signal::KILL);
         }
         loop {
-            let job = descendants(&[]);
+            let job = descendants(&self.supervisor.inherited);
             job.iter()
                 .for_each(|it| _ = kill_process(it.pid, Signal::KILL));
             if job.is_empty() || held.loss().is_some() {

@@ -183,6 +183,8 @@ async fn supervise() -> std::io::Result<ExitCode> {
         (None, signal) => Frame::Killed(signal.unwrap_or_default()),
     };
     end.write(&mut socket)?;
+    // Until it hangs up, `exec` would adopt the daemons.
+    while orders.recv().await.is_some() {}
     Ok(ExitCode::SUCCESS)
 }
 

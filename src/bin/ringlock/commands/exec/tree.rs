@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use ringlock_proto::time::Instant;
-use rustix::process::{Pid, getpid};
+use rustix::process::{Pid, Signal, getpid};
 
 use super::clock::now;
 
@@ -23,21 +23,24 @@ pub(super) struct Daemons {
     session: Option<Pid>,
     /// When each was first seen.
     seen_at: HashMap<Pid, Instant>,
+    /// The processes that belonged to the job when a stop began, and so never count as daemons.
+    stopped: Vec<Pid>,
 }
 
 impl Daemons {
     pub(super) fn new(session: Option<Pid>) -> Self {
-        let seen_at = HashMap::new();
-        Self { session, seen_at }
+        let (seen_at, stopped) = (HashMap::new(), Vec::new());
+        Self {
+            session,
+            seen_at,
+            stopped,
+        }
     }
 
     /// Notes the orphans whose session is led neither by the `command` nor by one of its descendants.
     pub(super) fn watch(&mut self, command: Pid) {
-        let mut orphans: Vec<_> = match std::fs::read_to_string("/proc/thread-self/children") {
-            Ok(list) => list.split(' ').filter_map(Process::find).collect(),
-            Err(_) => descendants(&[]),
-        };
-        orphans.retain(|it| it.pid != command && it.parent == Some(getpid()));
+        let mut orphans = children();
+        orphans.retain(|it| it.pid != command && !self.stopped.contains(&it.pid));
         let is_orphan = |pid| orphans.iter().any(|it| it.pid == pid);
         let is_detached = |leader: Pid| {
             is_orphan(leader) || Process::find(&leader.as_raw_pid().to_string()).is_none()
@@ -53,10 +56,15 @@ impl Daemons {
         self.seen_at = daemons.map(seen_at).collect();
     }
 
-    /// Returns the job's processes, for a stop that was noticed at `stopped_at`.
-    pub(super) fn job(&self, stopped_at: Instant) -> Vec<Process> {
-        let earlier = (self.seen_at.iter()).filter(|&(_, &at)| at + STOP_DELAY <= stopped_at);
-        descendants(&Vec::from_iter(earlier.map(|(&pid, _)| pid)))
+    /// Records that a signal may have ended a parent, so that its orphans stay in the job.
+    pub(super) fn begin_stop(&mut self) {
+        self.seen_at.retain(|_, at| *at + STOP_DELAY <= now());
+        self.stopped = self.job().iter().map(|it| it.pid).collect();
+    }
+
+    /// Returns the job's processes.
+    pub(super) fn job(&self) -> Vec<Process> {
+        descendants(&Vec::from_iter(self.seen_at.keys().copied()))
     }
 }
 
@@ -67,9 +75,15 @@ pub(super) struct Process {
     parent: Option<Pid>,
     pub(super) group: Option<Pid>,
     session: Option<Pid>,
+    /// Bit n - 1 is set if it ignores signal n.
+    ignored: u64,
 }
 
 impl Process {
+    pub(super) fn ignores(&self, signal: Signal) -> bool {
+        self.ignored >> (signal.as_raw() - 1) & 1 == 1
+    }
+
     fn find(pid: &str) -> Option<Self> {
         pid.parse::<u32>().ok()?;
         let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
@@ -91,8 +105,19 @@ impl Process {
             parent: number()?,
             group: number()?,
             session: number()?,
+            ignored: fields.nth(26).and_then(|it| it.parse().ok()).unwrap_or(0),
         })
     }
+}
+
+/// Returns the live children of this process. Call it on the main thread.
+pub(super) fn children() -> Vec<Process> {
+    let mut found: Vec<_> = match std::fs::read_to_string("/proc/thread-self/children") {
+        Ok(list) => list.split(' ').filter_map(Process::find).collect(),
+        Err(_) => descendants(&[]),
+    };
+    found.retain(|it| it.parent == Some(getpid()));
+    found
 }
 
 /// Returns the live descendants of this process, without the `spared` ones and theirs.

@@ -4,9 +4,10 @@
 //! gets. It is a shell's child, so that nobody takes it for ringlock by its name, its executable or its parent.
 
 use std::io::{BufRead, BufReader, Write};
+use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -18,9 +19,17 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The bystander, which exits when this is dropped.
 pub(super) struct Witness {
+    shell: Child,
     socket: BufReader<UnixStream>,
     /// The signals that nobody has asked about.
     seen: Vec<i32>,
+}
+
+impl Drop for Witness {
+    fn drop(&mut self) {
+        let _ = self.socket.get_ref().shutdown(Shutdown::Both);
+        let _ = self.shell.wait();
+    }
 }
 
 impl Witness {
@@ -36,13 +45,17 @@ impl Witness {
         let (input, output) = (OwnedFd::from(other.try_clone()?), OwnedFd::from(other));
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", &script]).env_clear();
-        shell
+        let shell = shell
             .stdin(input)
             .stdout(output)
             .stderr(Stdio::null())
             .spawn()?;
         let (socket, seen) = (BufReader::new(socket), Vec::new());
-        Ok(Self { socket, seen })
+        Ok(Self {
+            shell,
+            socket,
+            seen,
+        })
     }
 
     /// Returns true, once for each time, if the bystander has got `signal`.

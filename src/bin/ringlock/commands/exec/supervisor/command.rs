@@ -15,7 +15,7 @@ use super::Options;
 use crate::commands::exec::DEFAULT_GRACE;
 use crate::commands::exec::clock::{now, sleep_until};
 use crate::commands::exec::signals::{Signals, asks_to_stop};
-use crate::commands::exec::tree::{Daemons, Process, WATCH_INTERVAL};
+use crate::commands::exec::tree::{Daemons, WATCH_INTERVAL};
 use crate::commands::exec::wire::Frame;
 
 /// The polling interval while waiting for processes to exit.
@@ -52,8 +52,10 @@ pub(super) struct SupervisedCommand {
     own_signals: Signals,
     /// The signals that this process has received, and when. Their sender signals every process.
     received: Vec<(Signal, Instant)>,
-    /// When the command was first asked to stop.
-    stopped_at: Option<Instant>,
+    /// Whether the command has been asked to stop.
+    is_stopped: bool,
+    /// The last signal, if it has reached other processes too: that group, or else all.
+    reached: Option<(Signal, Option<Pid>)>,
     /// When it last got any signal.
     signaled_at: Option<Instant>,
     /// Whether every process of the job has been asked to end.
@@ -84,7 +86,8 @@ impl SupervisedCommand {
             daemons,
             own_signals,
             received: Vec::new(),
-            stopped_at: None,
+            is_stopped: false,
+            reached: None,
             signaled_at: None,
             is_ending: false,
             has_lapsed: false,
@@ -118,7 +121,10 @@ impl SupervisedCommand {
                 },
                 () = sleep_until(deadline) => self.on_deadline(orders).await,
                 () = sleep_until(watch_at) => {
-                    self.daemons.watch(self.pid);
+                    // An orphan of the stop is no daemon.
+                    if !self.is_ending {
+                        self.daemons.watch(self.pid);
+                    }
                     self.received.retain(|it| now() < it.1 + REPORT_TIMEOUT);
                     watch_at = now() + WATCH_INTERVAL;
                 }
@@ -150,12 +156,15 @@ impl SupervisedCommand {
             let signal = self.status.and_then(WaitStatus::terminating_signal);
             let is_killed = signal.is_some_and(|it| it != Signal::PIPE.as_raw());
             // A command may outlive a reload by days.
-            let recent = self.signaled_at.filter(|&at| now() < at + DEFAULT_GRACE);
-            self.stopped_at = self.stopped_at.or(recent);
-            if !is_killed && self.stopped_at.is_none() {
+            let is_recent = (self.signaled_at).is_some_and(|at| now() < at + DEFAULT_GRACE);
+            if is_killed {
+                self.daemons.begin_stop();
+            } else if is_recent || self.is_stopped {
+                self.daemons.watch(self.pid);
+            } else {
                 return;
             }
-            self.end(Signal::TERM);
+            self.end_rest(self.reached.filter(|_| is_recent));
         }
         let (mut is_alone, mut give_up_at) = (false, Instant::MAX);
         loop {
@@ -245,30 +254,62 @@ impl SupervisedCommand {
             return;
         };
         self.signaled_at = Some(now());
-        if asks_to_stop(signal) {
-            self.stopped_at.get_or_insert_with(now);
-        }
+        self.is_stopped |= asks_to_stop(signal);
+        self.daemons.begin_stop();
         if let (Signal::TERM, Some(grace)) = (signal, self.grace) {
             self.kill_at.get_or_insert(now() + grace);
         }
         let own = self.received.iter().position(|it| it.0 == signal);
         let is_for_all = own.map(|index| self.received.remove(index)).is_some();
-        if self.status.is_some() {
-            return;
-        }
-        let _ = match getpgid(Some(self.pid)) {
-            Ok(group) if is_for_group && (is_for_all || group == self.outer_group) => return,
-            Ok(group) if is_for_group => kill_process_group(group, signal),
-            _ => kill_process(self.pid, signal),
+        let first_group = if self.is_group {
+            self.pid
+        } else {
+            self.outer_group
         };
+        let group = (self.status.is_none()).then(|| getpgid(Some(self.pid)).ok());
+        let group = group.flatten().unwrap_or(first_group);
+        let is_stop = asks_to_stop(signal) || signal == Signal::HUP;
+        self.reached =
+            (is_for_group && is_stop).then_some((signal, (!is_for_all).then_some(group)));
+        if !is_for_group && self.status.is_none() {
+            let _ = kill_process(self.pid, signal);
+        } else if is_for_group && !is_for_all && group != self.outer_group {
+            let _ = kill_process_group(group, signal);
+        }
     }
 
-    /// Asks every process of the job to end. A suspended one handles the signal as soon as it resumes.
+    /// Asks the job to end after its command has. A process that has been `reached` by the command's signal is left to
+    /// finish what that has begun.
+    fn end_rest(&mut self, reached: Option<(Signal, Option<Pid>)>) {
+        let Some((signal, group)) = reached else {
+            return self.signal_job(Signal::TERM);
+        };
+        self.begin_grace();
+        for process in self.daemons.job() {
+            if process.ignores(signal) || group.is_some_and(|it| process.group != Some(it)) {
+                let _ = kill_process(process.pid, Signal::TERM);
+            }
+        }
+    }
+
+    /// Ends the job while its command may still run.
     fn end(&mut self, signal: Signal) {
+        if !self.is_ending {
+            self.daemons.begin_stop();
+        }
+        self.signal_job(signal);
+    }
+
+    fn begin_grace(&mut self) {
         self.is_ending = true;
         self.kill_at
             .get_or_insert(now() + self.grace.unwrap_or(DEFAULT_GRACE));
-        let others = self.job();
+    }
+
+    /// Asks every process of the job to end. A suspended one handles the signal as soon as it resumes.
+    fn signal_job(&mut self, signal: Signal) {
+        self.begin_grace();
+        let others = self.daemons.job();
         // That is safe after the command was reaped, because a process group ID is not reused while the group has members.
         if self.is_group {
             let _ = kill_process_group(self.pid, signal);
@@ -290,13 +331,9 @@ impl SupervisedCommand {
         self.kill_at = Some(self.stop_by);
     }
 
-    fn job(&mut self) -> Vec<Process> {
-        self.daemons.job(*self.stopped_at.get_or_insert_with(now))
-    }
-
-    fn has_descendants(&mut self) -> bool {
+    fn has_descendants(&self) -> bool {
         if cfg!(target_os = "linux") {
-            !self.job().is_empty()
+            !self.daemons.job().is_empty()
         } else {
             self.is_group && test_kill_process_group(self.pid).is_ok()
         }
