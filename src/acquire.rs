@@ -213,6 +213,7 @@ impl Acquire {
             started,
             deadline,
             is_single: self.retry.is_single,
+            is_hasty: false,
         };
         let mut connected = self.leases.connected(deadline).await;
         if let Err(Error::NotReady { key, .. }) = &mut connected {
@@ -248,6 +249,7 @@ impl Acquire {
             started,
             deadline: self.retry.deadline(started, node_timeout),
             is_single: self.retry.is_single,
+            is_hasty: false,
         })
     }
 

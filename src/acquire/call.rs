@@ -347,7 +347,10 @@ impl AcquireCall<'_> {
         }
         TimeLimit {
             until: Some(limit),
-            is_patient: self.call.retry.wait.is_some_and(|wait| !wait.is_zero()),
+            // A lease that is not renewed would arrive half spent.
+            is_patient: self.call.retry.wait.is_some_and(|wait| !wait.is_zero())
+                && self.call.renewal().is_some()
+                && !self.limits.is_hasty,
         }
     }
 

@@ -22,6 +22,8 @@ pub(crate) struct Limits {
     pub(crate) deadline: Option<Instant>,
     /// Whether the call makes a single attempt and returns its error unwrapped.
     pub(crate) is_single: bool,
+    /// Whether an attempt gives up on a silent node although the call may wait (X14).
+    pub(crate) is_hasty: bool,
 }
 
 /// How long a call that does not wait for other holders waits for its router's vote.

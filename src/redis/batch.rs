@@ -45,7 +45,7 @@ const MAX_CONCURRENT_SLOTS: usize = 256;
 /// for (key, result) in leases.keys().zip(batch.exec_async(&mut data).await) {
 ///     match result {
 ///         Ok(()) => println!("{key} is written"),
-///         Err(error) if is_late(&error) => println!("a later holder has {key}"),
+///         Err(error) if is_late(&error) => println!("the lease of {key} has ended"),
 ///         Err(error) => return Err(error.into()),
 ///     }
 /// }
@@ -69,7 +69,7 @@ impl FencedBatch {
         Self::default()
     }
 
-    /// Adds a copy of one resource's commands.
+    /// Adds a copy of one resource's commands. Keep their guard until the batch has been sent.
     pub fn add(&mut self, write: FencedWrite<'_>) -> &mut Self {
         self.writes.push(write.into_owned());
         self

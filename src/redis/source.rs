@@ -13,8 +13,8 @@ use crate::proto::time::Instant;
 /// The fencing token of a [fenced](super::Fenced::fenced) call: a reference to a guard, a term or a permit,
 /// or a bare [`Fence`].
 ///
-/// **Pass the guard if you have it.** A guard knows when its lease has ended, so its stale write is rejected
-/// even if the fence key has expired or been evicted. A bare token is then accepted.
+/// **Pass the guard if you have it.** A guard knows when its lease has ended, so a write that is sent after that is
+/// rejected even if the fence key has expired or been evicted. A bare token is then accepted.
 #[derive(Clone, Debug)]
 pub struct FenceSource {
     fence: Fence,

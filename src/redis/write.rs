@@ -94,8 +94,8 @@ impl<'a> FencedWrite<'a> {
         Self { ttl_secs, ..self }
     }
 
-    /// Keeps the fence key without an expiry even if its data has one, or is gone. Only bare tokens need
-    /// this. Add it to every write of the resource.
+    /// Keeps the fence key without an expiry even if its data has one, or is gone, so that a `volatile-*`
+    /// policy cannot evict it. Add it to every write of the resource.
     pub fn persistent_fence(self) -> Self {
         let ttl_secs = self.ttl_secs.and(Ok(Some(0)));
         Self { ttl_secs, ..self }
@@ -105,7 +105,7 @@ impl<'a> FencedWrite<'a> {
     /// fence. A transaction takes two round trips, and anything else one.
     ///
     /// # Errors
-    /// If a later holder has used the resource, returns an error for which [`is_late`] is true.
+    /// If a later holder has used the resource, or may have, returns an error for which [`is_late`] is true.
     /// Otherwise returns the errors of [`Pipeline::query`] and [`Cmd::query`].
     pub fn query<T: FromRedisValue>(self, connection: &mut dyn ConnectionLike) -> RedisResult<T> {
         let (call, mut form) = (self.parse()?, CallForm::default());

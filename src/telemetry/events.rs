@@ -65,12 +65,19 @@ pub(crate) fn too_many_classes(class: &str) {
     emit!(WARN, ACQUIRE, event = "too_many_classes", class = %Plain(class), "too many classes, so further ones are counted as `other`: name a class after a kind of work, not after a key");
 }
 
+/// Emits an event that a guard's destructor can cause. Outside a runtime it is queued, because it may be the first
+/// event of a thread that is ending.
+fn from_destructor(emit: impl FnOnce()) {
+    match tokio::runtime::Handle::try_current() {
+        Ok(_) => emit(),
+        Err(_) => helper::without_blocking(emit),
+    }
+}
+
 /// A lease ended while it was held. `is_news` is false if another lease of its set has been reported.
-///
-/// The warning is always queued, because it may be the first event of a thread that is ending.
 pub(crate) fn lease_lost(key: &Key, fence: Option<Fence>, reason: Loss, is_news: bool) {
     if is_news {
-        helper::without_blocking(
+        from_destructor(
             || emit!(WARN, LEASE, event = "lost", %key, fence = fence.map(field::display), %reason, "a lease was lost"),
         );
     } else {
@@ -93,7 +100,7 @@ pub(crate) fn released_too_late(key: &Key, fence: Fence, is_news: bool) {
     if !is_news {
         return lease_lost(key, Some(fence), Loss::Gone, false);
     }
-    helper::without_blocking(
+    from_destructor(
         || emit!(WARN, LEASE, event = "released_too_late", %key, %fence, "the nodes no longer had the lease although it had not expired: was it deleted manually, or was a clock stepped?"),
     );
 }

@@ -159,8 +159,10 @@ fn a_thread_that_is_ending_logs_without_the_subscribers_thread_locals(_: &Stage)
     });
     worker.join().unwrap();
     drop(router);
-    let lines: Vec<_> = lines.try_iter().collect();
-    for expected in ["lost held", "released last"] {
-        assert!(lines.iter().any(|it| it == expected), "{lines:?}");
+    let mut missing = vec!["lost held", "released last"];
+    while !missing.is_empty() {
+        let line = lines.recv_timeout(TEST_TIMEOUT);
+        let line = line.unwrap_or_else(|_| panic!("the log lacks {missing:?}"));
+        missing.retain(|it| *it != line);
     }
 }

@@ -109,3 +109,12 @@ async fn a_silent_server_is_not_said_to_hide_its_identity() {
         "{error}"
     );
 }
+
+#[tokio::test]
+async fn a_lease_that_is_not_renewed_does_not_arrive_half_spent() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let (router, ttl) = (cluster.router(1).await, 4 * STALL);
+    let call = router.acquire(KEY).ttl(ttl).wait(TEST_TIMEOUT);
+    let (guard, has_waited) = during_a_stall(&cluster, call.into_future()).await;
+    assert!(has_waited && guard.unwrap().remaining() > ttl - STALL);
+}

@@ -204,7 +204,7 @@ impl Call for AcquireAll {
         }
         let (limits, mut guards) = (self.each.limits()?, Vec::new());
         let call = AcquireAllCall::new(self.each.clone(), &self.shared, limits);
-        let locked = call.lock_all(keys, &mut guards).await;
+        let locked = call.lock_all(keys, &mut guards, |_| true).await;
         locked.map_err(|failure| *failure.error)?;
         // A key that needed more attempts has recorded them.
         if guards.iter().all(|guard| guard.attempts() == 1) {

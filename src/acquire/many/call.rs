@@ -4,6 +4,7 @@
 //! while they hold none after it, so waiting callers cannot deadlock (G15). If no key is
 //! busy, one round takes them all.
 
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,11 +94,12 @@ impl<'k> AcquireAllCall<'k> {
     }
 
     /// Locks `keys`, which are sorted, and puts their leases into `guards`. After a failure, `guards` has the leases
-    /// of some first keys.
+    /// of some first keys. So it has if `goes_on`, which learns how long each busy key took, returns false.
     pub(super) async fn lock_all(
         &self,
         keys: &[Key],
         guards: &mut Vec<Guard>,
+        mut goes_on: impl FnMut(Duration) -> bool,
     ) -> Result<(), Failure> {
         debug_assert!(keys.is_sorted(), "one lock order prevents deadlocks");
         // Count the call again: waiting for a key suspends one count, but other keys stay locked.
@@ -106,8 +108,13 @@ impl<'k> AcquireAllCall<'k> {
             self.each.check_shared(key, &self.limits).await?;
         }
         guards.reserve(keys.len());
+        // The first round must not keep the other nodes' keys while one node hangs.
+        let mut is_hasty = self.each.leases.nodes().view.len() > 1;
         // The wait bounds the loop.
-        while !self.win(keys, guards).await? {
+        while !self
+            .win(keys, guards, take(&mut is_hasty), &mut goes_on)
+            .await?
+        {
             guards.clear();
             // After a shutdown, the next round fails with `Closed`.
             let is_late = self.limits.deadline.is_some_and(|end| clock::now() >= end);
@@ -121,11 +128,17 @@ impl<'k> AcquireAllCall<'k> {
     }
 
     /// Returns false if a lease was lost or given up, so that the call must start over.
-    async fn win(&self, keys: &[Key], guards: &mut Vec<Guard>) -> Result<bool, Failure> {
+    async fn win(
+        &self,
+        keys: &[Key],
+        guards: &mut Vec<Guard>,
+        mut is_hasty: bool,
+        goes_on: &mut impl FnMut(Duration) -> bool,
+    ) -> Result<bool, Failure> {
         let mut width = MAX_IN_FLIGHT;
         loop {
             self.each.leases.lifecycle().check()?;
-            let round = self.round(&keys[guards.len()..], width);
+            let round = self.round(&keys[guards.len()..], width, take(&mut is_hasty));
             let Some(round) = self.keeping(guards, round).await else {
                 return Ok(false);
             };
@@ -135,7 +148,7 @@ impl<'k> AcquireAllCall<'k> {
             let (Some(missing), Some(obstacle)) = (keys.get(guards.len()), obstacle) else {
                 break;
             };
-            let at = Some(guards.len());
+            let (at, began) = (Some(guards.len()), clock::now());
             // Boxed, so that waiting does not enlarge the future of a call whose keys are free.
             let mut locking = Box::pin(self.lock(missing, obstacle));
             let holds_others = !guards.is_empty() && !self.each.retry.is_one_try();
@@ -151,6 +164,9 @@ impl<'k> AcquireAllCall<'k> {
             match locked {
                 Some(guard) => guards.push(guard.map_err(|error| Failure { at, ..error.into() })?),
                 None => return Ok(false),
+            }
+            if !goes_on(clock::now().saturating_since(began)) {
+                break;
             }
         }
         match self.freshen_all(guards).await {
@@ -310,8 +326,12 @@ impl<'k> AcquireAllCall<'k> {
         &self,
         keys: &[Key],
         width: usize,
+        is_hasty: bool,
     ) -> Result<(Vec<Guard>, Option<Missing>), Error> {
-        let (turns, queue) = self.turns(keys)?;
+        let (mut turns, queue) = self.turns(keys)?;
+        for (call, _) in &mut turns {
+            call.limits.is_hasty = is_hasty;
+        }
         let mut won = Vec::with_capacity(turns.len());
         let mut round = Round::new(turns).await;
         // G12: simultaneous single attempts would each get some keys, and all fail. So the first

@@ -226,7 +226,8 @@ impl Operation {
 impl Sink for Operation {
     fn keeps_waiting(&self, ticket: u32) -> bool {
         self.at.on_silence(node(ticket));
-        !self.is_worth_repeating.load(Ordering::Relaxed)
+        let is_futile = self.outstanding.is_some() && self.lease.context.lifecycle.is_shut();
+        !is_futile && !self.is_worth_repeating.load(Ordering::Relaxed)
     }
 
     fn accept(self: Arc<Self>, ticket: u32, answer: Answer) {

@@ -205,7 +205,7 @@ fn abandon(lease: &Arc<Lease>, now: Instant) {
 impl Sink for Lease {
     fn keeps_waiting(&self, ticket: u32) -> bool {
         self.view_nodes.on_silence(NodeIndex::new(ticket as u16));
-        true
+        !self.context.lifecycle.is_shut()
     }
 
     fn accept(self: Arc<Self>, ticket: u32, answer: Answer) {

@@ -82,6 +82,53 @@ async fn a_key_that_stays_busy_fails_alone() {
 
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn the_waits_for_keys_that_others_use_in_turns_do_not_add_up() {
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let (router, other) = (cluster.router(1).await, cluster.router(1).await);
+    let mut random = StdRng::seed_from_u64(seed());
+    for key in names(100) {
+        let (other, delay) = (other.clone(), ms(random.random_range(0..1_000)));
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            while let Ok(turn) = other.acquire(&key).await {
+                tokio::time::sleep(ms(1_000)).await;
+                drop(turn);
+                tokio::time::sleep(ms(50)).await;
+            }
+        });
+    }
+    tokio::time::sleep(ms(1_000)).await;
+    let start = tokio::time::Instant::now();
+    let results = router.acquire_many(names(100)).await;
+    assert!(results.iter().all(|it| it.1.is_ok()), "{results:?}");
+    assert!(start.elapsed() < ms(7_500), "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_call_that_waits_for_several_keys_at_once_yields_to_a_set() {
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let (router, other) = (cluster.router(1).await, cluster.router(1).await);
+    let mut theirs = Vec::new();
+    for key in ["a", "b", "c", "d"] {
+        theirs.push(other.acquire(key).await.unwrap());
+    }
+    let keys = ["a", "b", "c", "d", "e"];
+    let call = tokio::spawn(router.acquire_many(keys).wait(Duration::MAX).into_future());
+    for guard in theirs.drain(..3) {
+        tokio::time::sleep(ms(500)).await;
+        drop(guard);
+    }
+    tokio::time::sleep(ms(200)).await;
+    assert_eq!(locked(&cluster), keys);
+    // The holder of "d" goes on in order, as `acquire_all` would.
+    theirs.push(other.acquire("e").await.unwrap());
+    drop(theirs);
+    assert_eq!(granted(&call.await.unwrap()), keys);
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_dead_node_fails_only_its_own_keys() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let router = cluster.router(1).await;

@@ -110,7 +110,7 @@ impl Slowdown {
     async fn keep_calling(self, router: Router, caller: u64, until: Instant) -> u64 {
         let mut answered = 0;
         let calls = async {
-            for number in 0_u64.. {
+            for number in 0..u64::MAX {
                 let key = format!("burst/{caller:x}/{number}");
                 let result = match self {
                     Self::Inspections => router.inspect(key).await.map(drop),

@@ -218,7 +218,10 @@ impl CommandGroup {
     /// Fails the requests that have timed out; their replies will be discarded. Returns true if the
     /// connection is stuck.
     pub(crate) fn expire(&mut self, now: Instant, silence: Silence) -> bool {
-        self.given_up = self.given_up.max(silence.closes_at());
+        // Not sooner, because a renewal that is sent meanwhile may shorten the silence.
+        if now >= self.given_up {
+            self.given_up = self.given_up.max(silence.closes_at());
+        }
         if now >= self.due {
             self.due = self.given_up;
             for pending in &mut self.requests {

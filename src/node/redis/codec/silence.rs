@@ -8,8 +8,10 @@ use crate::proto::time::Instant;
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Replaces [`SILENCE_TIMEOUT`] for a slow server, whose handshake would take longer than the reply that it owes.
-/// It still leaves a lease with the default TTL time for a new connection to a server that has recovered.
 const SLOW_SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The shortest lease that still has time for a new connection after [`SLOW_SILENCE_TIMEOUT`].
+const MIN_SLOW_TTL: Duration = Duration::from_secs(9);
 
 /// A server that has needed this long for a reply is slow, for [`SLOW_PERIOD`].
 const SLOW_REPLY: Duration = Duration::from_millis(500);
@@ -43,6 +45,13 @@ impl Silence {
             self.slow_until = now + SLOW_PERIOD;
         }
         (self.for_requests, self.for_connection) = (now, now);
+    }
+
+    /// Leaves a lease of `ttl`, whose renewal is unanswered, its time for a new connection.
+    pub(crate) fn spare(&mut self, ttl: Duration) {
+        if ttl < MIN_SLOW_TTL {
+            self.slow_until = Instant::default();
+        }
     }
 
     /// Discounts the time before `at`.
@@ -95,6 +104,11 @@ mod tests {
             (41_000, 41_001, 44_001),
         ] {
             silence.end(at(asked), at(answered));
+            assert_eq!(silence.closes_at(), at(closed));
+        }
+        silence.end(at(50_000), at(51_000));
+        for (ttl, closed) in [(10, 56_000), (6, 54_000)] {
+            silence.spare(Duration::from_secs(ttl));
             assert_eq!(silence.closes_at(), at(closed));
         }
     }

@@ -55,7 +55,7 @@ use crate::node::redis::pipeline::inbox::{Inbox, Next};
 use crate::node::redis::pipeline::state::Pipeline;
 use crate::node::redis::pipeline::writer::{Writer, has_stale_stamp};
 use crate::node::redis::resp::parser::Malformed;
-use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus};
+use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus, Request};
 use crate::proto::time::{Instant, with_drift_margin};
 use crate::runtime::wake::Relay;
 use crate::telemetry::events;
@@ -273,7 +273,13 @@ impl<'a> ConnectionReader<'a> {
         // Silence counts only from the oldest request, which a stalled process sends late.
         let asked_at = self.in_flight.front().map_or(now, |oldest| oldest.sent_at);
         self.silence.discount_until(asked_at);
-        let silence = self.silence.after(self.pipeline.queueing());
+        let mut silence = self.silence.after(self.pipeline.queueing());
+        let extends = (self.in_flight.iter()).filter(|it| matches!(it.kind, GroupKind::Extend(_)));
+        for pending in extends.flat_map(|it| &it.requests) {
+            if let Request::Extend { ttl, .. } = pending.request {
+                silence.spare(ttl.get());
+            }
+        }
         self.pipeline.expire(now, silence.heard_at());
         let mut is_stuck = false;
         for group in self.trust.held().chain(&mut self.in_flight) {
