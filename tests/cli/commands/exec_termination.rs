@@ -345,7 +345,7 @@ fn a_daemon_that_is_started_after_a_signal_survives_and_no_helper_does() {
         "setsid -f sh -c \"echo \\$\\$ >{0}; exec sleep 60\" >/dev/null 2>&1; until [ -s {0} ]; do sleep 0.05; done",
         file.display()
     );
-    let script = format!("trap '{daemon}; exit 0' INT; echo ready; {WAIT}");
+    let script = format!("trap '{daemon}; sleep 1; exit 0' INT; echo ready; {WAIT}");
     let job = Job::start(&testbed, &["k", "--ttl", "20s"], &script);
     let helpers = children(Pid::from_child(&job.child));
     job.signal(Signal::INT);
@@ -355,4 +355,42 @@ fn a_daemon_that_is_started_after_a_signal_survives_and_no_helper_does() {
     assert!(!is_dead(daemon));
     kill_process(daemon, Signal::KILL).unwrap();
     assert!(helpers.iter().all(|&it| test_kill_process(it).is_err()));
+}
+
+#[test]
+fn the_cleanup_of_a_step_in_its_own_session_keeps_the_lock() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let step = testbed.folder.path().join("step");
+    let cleanup = "trap '' TERM; (sleep 2; echo cleaned >\"$0.done\") & exit";
+    std::fs::write(
+        &step,
+        format!("clean() {{ {cleanup}; }}; trap clean TERM; echo ready; {WAIT}"),
+    )
+    .unwrap();
+    let script = format!(
+        "trap 'kill $!; sleep 1; exit 1' TERM; setsid sh {} & wait",
+        step.display()
+    );
+    let mut job = Job::start(&testbed, &["k", "--ttl", "20s"], &script);
+    job.signal(Signal::TERM);
+    assert_eq!(job.child.wait().unwrap().code(), Some(1));
+    assert!(step.with_extension("done").exists());
+}
+
+#[test]
+fn suspended_helpers_do_not_keep_exec_from_exiting() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let mut job = Job::start(
+        &testbed,
+        &["k", "--ttl", "20s"],
+        "echo ready; read _; exit 5",
+    );
+    let bystander = children(Pid::from_child(&job.child))[1];
+    kill_process(bystander, Signal::STOP).unwrap();
+    drop(job.child.stdin.take());
+    until("it exits", || job.child.try_wait().unwrap().is_some());
+    let _ = kill_process(bystander, Signal::KILL);
+    assert_eq!(testbed.get(0, "k"), None);
 }

@@ -20,7 +20,7 @@ use super::held::Held;
 use super::program::refuse;
 use super::signals::Signals;
 use super::supervisor::{self, SUPERVISOR, this_program};
-use super::tree::{children, descendants};
+use super::tree::{await_exit, children, descendants};
 use super::wire::{Frame, queue, send_with_fd};
 use super::witness::Witness;
 use crate::output::{Exit, Failure, Output};
@@ -62,7 +62,7 @@ impl Drop for Supervisor {
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_child_subreaper(None);
         let _ = self.socket.shutdown(Shutdown::Both);
-        let _ = self.process.wait();
+        await_exit(&mut self.process);
     }
 }
 

@@ -23,13 +23,13 @@ use std::time::Duration;
 
 use clap::Args;
 use nix::sys::signal::SigSet;
-use rustix::process::{Pid, getpgrp, getpid, getppid, getsid, setsid};
+use rustix::process::{Pid, getpid, getppid, setsid};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::command::SupervisedCommand;
 use super::signals::Signals;
-use super::tree::Daemons;
+use super::tree::{Daemons, group_of};
 use super::wire::{Frame, inherited_socket, queue, recv_with_fd, send_with_fd};
 
 /// The whole command line of a supervisor.
@@ -141,7 +141,12 @@ async fn supervise() -> std::io::Result<ExitCode> {
     // supervisor and stay in its tree.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(getpid()));
-    let (session, outer_group) = (getsid(None).ok(), getpgrp());
+    // Like the group, the session may have begun outside this PID namespace.
+    let session = nix::unistd::getsid(None).ok();
+    let (session, outer_group) = (
+        session.and_then(|it| Pid::from_raw(it.as_raw())),
+        group_of(getpid()),
+    );
     let (pid, report) = match start(options, (fence, slot), stdin) {
         Ok(started) => started,
         Err(error) => {

@@ -4,6 +4,7 @@
 //! once a stop has ended its parent, so daemons are noted while the job runs.
 
 use std::collections::HashMap;
+use std::process::Child;
 use std::time::Duration;
 
 use ringlock_proto::time::Instant;
@@ -17,14 +18,17 @@ pub(super) const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the news of a stop may lag behind its first victim.
 const STOP_DELAY: Duration = Duration::from_millis(500);
 
+/// How long a busy machine may keep a helper from exiting.
+const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The daemons below this process, which adopts the orphans of its descendants.
 pub(super) struct Daemons {
     /// The session in which the command began.
     session: Option<Pid>,
     /// When each was first seen.
     seen_at: HashMap<Pid, Instant>,
-    /// The processes that belonged to the job when a stop began, and so never count as daemons.
-    stopped: Vec<Pid>,
+    /// The sessions that belonged to the job when a stop began, and so never have daemons.
+    stopped: Vec<Option<Pid>>,
 }
 
 impl Daemons {
@@ -40,7 +44,7 @@ impl Daemons {
     /// Notes the orphans whose session is led neither by the `command` nor by one of its descendants.
     pub(super) fn watch(&mut self, command: Pid) {
         let mut orphans = children();
-        orphans.retain(|it| it.pid != command && !self.stopped.contains(&it.pid));
+        orphans.retain(|it| it.pid != command && !self.stopped.contains(&it.session));
         let is_orphan = |pid| orphans.iter().any(|it| it.pid == pid);
         let is_detached = |leader: Pid| {
             is_orphan(leader) || Process::find(&leader.as_raw_pid().to_string()).is_none()
@@ -59,7 +63,7 @@ impl Daemons {
     /// Records that a signal may have ended a parent, so that its orphans stay in the job.
     pub(super) fn begin_stop(&mut self) {
         self.seen_at.retain(|_, at| *at + STOP_DELAY <= now());
-        self.stopped = self.job().iter().map(|it| it.pid).collect();
+        self.stopped = self.job().iter().map(|it| it.session).collect();
     }
 
     /// Returns the job's processes.
@@ -107,6 +111,20 @@ impl Process {
             session: number()?,
             ignored: fields.nth(26).and_then(|it| it.parse().ok()).unwrap_or(0),
         })
+    }
+}
+
+/// Returns `None` if the group began outside this PID namespace. The function of rustix does not allow for that.
+pub(super) fn group_of(pid: Pid) -> Option<Pid> {
+    let group = nix::unistd::getpgid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid())));
+    Pid::from_raw(group.ok()?.as_raw())
+}
+
+/// Reaps a helper that is about to exit. One that is suspended is left behind.
+pub(super) fn await_exit(helper: &mut Child) {
+    let deadline = now() + EXIT_TIMEOUT;
+    while matches!(helper.try_wait(), Ok(None)) && now() < deadline {
+        std::thread::sleep(Duration::from_micros(200));
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::signals::FORWARDED;
+use super::tree::await_exit;
 
 /// How long a busy machine may keep the bystander from answering.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -28,7 +29,7 @@ pub(super) struct Witness {
 impl Drop for Witness {
     fn drop(&mut self) {
         let _ = self.socket.get_ref().shutdown(Shutdown::Both);
-        let _ = self.shell.wait();
+        await_exit(&mut self.shell);
     }
 }
 

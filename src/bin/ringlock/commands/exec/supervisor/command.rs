@@ -5,8 +5,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use ringlock_proto::time::Instant;
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpgid, kill_process, kill_process_group,
-    test_kill_process_group,
+    Pid, Signal, WaitOptions, WaitStatus, kill_process, kill_process_group, test_kill_process_group,
 };
 use tokio::signal::unix;
 use tokio::sync::mpsc;
@@ -15,7 +14,7 @@ use super::Options;
 use crate::commands::exec::DEFAULT_GRACE;
 use crate::commands::exec::clock::{now, sleep_until};
 use crate::commands::exec::signals::{Signals, asks_to_stop};
-use crate::commands::exec::tree::{Daemons, WATCH_INTERVAL};
+use crate::commands::exec::tree::{Daemons, WATCH_INTERVAL, group_of};
 use crate::commands::exec::wire::Frame;
 
 /// The polling interval while waiting for processes to exit.
@@ -37,7 +36,7 @@ pub(super) struct SupervisedCommand {
     /// Whether the command was started in a process group of its own, and not in `outer_group`.
     is_group: bool,
     /// The process group of `exec`.
-    outer_group: Pid,
+    outer_group: Option<Pid>,
     signal: Signal,
     grace: Option<Duration>,
     /// The last known lease deadline.
@@ -66,7 +65,7 @@ pub(super) struct SupervisedCommand {
 impl SupervisedCommand {
     pub(super) fn new(
         options: &Options,
-        (pid, outer_group): (Pid, Pid),
+        (pid, outer_group): (Pid, Option<Pid>),
         (until, stop_by): (Instant, Instant),
         daemons: Daemons,
         mut own_signals: Signals,
@@ -157,13 +156,10 @@ impl SupervisedCommand {
             let is_killed = signal.is_some_and(|it| it != Signal::PIPE.as_raw());
             // A command may outlive a reload by days.
             let is_recent = (self.signaled_at).is_some_and(|at| now() < at + DEFAULT_GRACE);
-            if is_killed {
-                self.daemons.begin_stop();
-            } else if is_recent || self.is_stopped {
-                self.daemons.watch(self.pid);
-            } else {
+            if !(is_killed || is_recent || self.is_stopped) {
                 return;
             }
+            self.daemons.begin_stop();
             self.end_rest(self.reached.filter(|_| is_recent));
         }
         let (mut is_alone, mut give_up_at) = (false, Instant::MAX);
@@ -254,26 +250,27 @@ impl SupervisedCommand {
             return;
         };
         self.signaled_at = Some(now());
-        self.is_stopped |= asks_to_stop(signal);
-        self.daemons.begin_stop();
+        if asks_to_stop(signal) {
+            self.is_stopped = true;
+            self.daemons.begin_stop();
+        }
         if let (Signal::TERM, Some(grace)) = (signal, self.grace) {
             self.kill_at.get_or_insert(now() + grace);
         }
         let own = self.received.iter().position(|it| it.0 == signal);
         let is_for_all = own.map(|index| self.received.remove(index)).is_some();
-        let first_group = if self.is_group {
-            self.pid
-        } else {
-            self.outer_group
+        let group = match self.status {
+            None => group_of(self.pid),
+            Some(_) if self.is_group => Some(self.pid),
+            Some(_) => self.outer_group,
         };
-        let group = (self.status.is_none()).then(|| getpgid(Some(self.pid)).ok());
-        let group = group.flatten().unwrap_or(first_group);
         let is_stop = asks_to_stop(signal) || signal == Signal::HUP;
-        self.reached =
-            (is_for_group && is_stop).then_some((signal, (!is_for_all).then_some(group)));
+        self.reached = (is_for_group && is_stop).then_some((signal, group.filter(|_| !is_for_all)));
         if !is_for_group && self.status.is_none() {
             let _ = kill_process(self.pid, signal);
-        } else if is_for_group && !is_for_all && group != self.outer_group {
+        } else if let Some(group) =
+            group.filter(|_| is_for_group && !is_for_all && group != self.outer_group)
+        {
             let _ = kill_process_group(group, signal);
         }
     }
@@ -368,7 +365,7 @@ mod tests {
             let (pid, signals) = (rustix::process::getpid(), Signals::listen(&[]).unwrap());
             let mut command = SupervisedCommand::new(
                 &options,
-                (pid, pid),
+                (pid, None),
                 (now(), now()),
                 Daemons::new(None),
                 signals,
