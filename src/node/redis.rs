@@ -20,6 +20,7 @@ use futures_core::future::BoxFuture;
 use self::codec::request::PendingRequest;
 use self::connection::address::Address;
 use self::connection::attempt::Attempt;
+use self::connection::authority::Primary;
 use self::connection::data_age::StoredTime;
 use self::connection::exchange::Exchange;
 use self::connection::{data_age, handshake};
@@ -37,7 +38,7 @@ use crate::node::wait_queue::WaitQueues;
 use crate::proto::lease::{Key, RecallId};
 use crate::proto::membership::address_check::{MIN_CHECK_INTERVAL, Reached};
 use crate::proto::membership::member_check::ExpectedMember;
-use crate::proto::membership::proof::{Doubt, Resolution, Times};
+use crate::proto::membership::proof::{Doubt, Replication, Resolution, Times};
 use crate::proto::node::lossy::Lossy;
 use crate::proto::node::message::{NodeError, NodeState, Request};
 use crate::proto::time::Instant;
@@ -265,7 +266,21 @@ impl Node for RedisNode {
                 let Some(mut check) = connection.replication else {
                     return Ok(false);
                 };
-                let update = check.run(&mut exchange, None).await?.resolve(resolution);
+                let seen = check.run(&mut exchange, None).await?;
+                let mut update = seen.resolve(resolution);
+                if update.is_none() && matches!(resolution, Resolution::Dismissed { .. }) {
+                    let primary = Primary {
+                        endpoint: connection.server.as_ref(),
+                        run_id: &check.run_id,
+                        // The recorded number is the one in question.
+                        seen: &Replication {
+                            record: None,
+                            ..seen.clone()
+                        },
+                    };
+                    let authority = self.address.ask_peers(primary, &attempt.first_half()).await;
+                    update = authority.and_then(|it| seen.recount(it));
+                }
                 let is_absent = match update {
                     Some(update) => !check.run(&mut exchange, Some(&update)).await?.is_serving,
                     None => false,

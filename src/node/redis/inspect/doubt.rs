@@ -63,7 +63,7 @@ impl Inspector<'_> {
             match authority {
                 Some(Authority::TooFewSentinels) => risks.push((
                     "no majority of the sentinels answers, so a backup or a restart of a replica can stop all locks".into(),
-                    format!("make a majority of them reachable; or, if you have reduced their number, {recount}"),
+                    format!("make a majority of them reachable; or, if you have removed sentinels and reset the others, {recount}"),
                 )),
                 Some(Authority::Sentinels { sentinels, .. }) if sentinels < recorded => risks.push((
                     format!("there are {sentinels} sentinels, but routers still need half of {recorded}"),

@@ -224,9 +224,6 @@ impl Replication {
             }
             if !is_located && self.replicas.iter().all(|it| has_doubt && it.is_late()) {
                 (record.replicas, record.syncs, record.left_at) = (0, self.syncs, None);
-            } else if !has_doubt && record.sentinels > 0 {
-                // Until the sentinels have been counted again, the replicas prove nothing.
-                (record.sentinels, record.left_at) = (0, Some(self.server_time));
             } else if !has_doubt {
                 return None;
             }
@@ -252,6 +249,16 @@ impl Replication {
             _ => (!self.is_serving).then_some(true)?,
         };
         self.update(record, is_data_loss)
+    }
+
+    /// Y8: returns the update for an operator who has removed sentinels, if the remaining ones say so too.
+    pub fn recount(&self, authority: Authority) -> Option<Update> {
+        let (Authority::Sentinels { sentinels, .. }, mut record) = (authority, self.stored())
+        else {
+            return None;
+        };
+        record.sentinels = record.sentinels.min(sentinels);
+        self.update(record, false)
     }
 
     /// Returns how long a `silence` that has ended can have lasted: until the newest link was made.
