@@ -214,6 +214,7 @@ impl Acquire {
             deadline,
             is_single: self.retry.is_single,
             is_hasty: false,
+            is_of_set: self.rare().attempt_limiter.is_some(),
         };
         let mut connected = self.leases.connected(deadline).await;
         if let Err(Error::NotReady { key, .. }) = &mut connected {
@@ -250,6 +251,7 @@ impl Acquire {
             deadline: self.retry.deadline(started, node_timeout),
             is_single: self.retry.is_single,
             is_hasty: false,
+            is_of_set: self.rare().attempt_limiter.is_some(),
         })
     }
 

@@ -36,7 +36,7 @@ pub use self::loss::Loss;
 pub use self::mode::Mode;
 use self::permit::PermitKey;
 pub use self::permit::{MAX_PERMITS, Permit};
-pub use self::stamp::stamped;
+pub use self::stamp::{stamped, with_kind_of_call};
 pub use self::ttl::{Ttl, TtlError};
 use crate::hex;
 

@@ -9,7 +9,7 @@ use crate::acquire::call::AcquireCall;
 use crate::cluster::nodes::ViewNodes;
 use crate::lease::reuse::readers::JOIN_WINDOW_DIVISOR;
 use crate::lease::state::Lease;
-use crate::proto::lease::{Mode, RecallId, Token, Ttl, with_note};
+use crate::proto::lease::{Mode, RecallId, Token, Ttl, with_kind_of_call, with_note};
 use crate::proto::lease_record::state::{KeepAlive, Terms};
 use crate::proto::time::Instant;
 use crate::telemetry::metrics::{LockKind, Series};
@@ -87,7 +87,8 @@ impl AcquireCall<'_> {
         let retained = idle.and_then(|idle| idle.plan(key, (ttl, retain), &view_nodes, now));
         let recall = retained.as_ref().map(|retained| retained.id());
         let context = &leases.context;
-        let token = call.token(context.token_bits.next(now), recall);
+        let bits = with_kind_of_call(context.token_bits.next(now), self.limits.is_of_set);
+        let token = call.token(bits, recall);
         let token = match mode {
             Mode::Exclusive => token,
             _ => token.in_mode(mode),

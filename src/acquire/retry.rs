@@ -24,6 +24,8 @@ pub(crate) struct Limits {
     pub(crate) is_single: bool,
     /// Whether an attempt gives up on a silent node although the call may wait (X14).
     pub(crate) is_hasty: bool,
+    /// Whether the call keeps this key while it waits for others (G15).
+    pub(crate) is_of_set: bool,
 }
 
 /// How long a call that does not wait for other holders waits for its router's vote.

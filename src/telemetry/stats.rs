@@ -190,11 +190,6 @@ impl CallMetrics {
         }
         error
     }
-
-    /// Records nothing, because another call continues this one.
-    pub(crate) fn discard(mut self) {
-        self.call = None;
-    }
 }
 
 impl Drop for CallMetrics {

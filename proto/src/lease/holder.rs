@@ -18,6 +18,7 @@ pub struct Holder {
     fingerprint: Uncompared<u16>,
     /// In seconds since the Unix epoch, or 0 if unknown.
     since: Uncompared<u32>,
+    is_of_set: Uncompared<bool>,
     circumstances: Uncompared<Option<Arc<Circumstances>>>,
 }
 
@@ -69,6 +70,7 @@ impl Holder {
             },
             fingerprint: Uncompared(xxhash_rust::xxh3::xxh3_64(value) as u16),
             since: Uncompared(stamp::unix_seconds(head).filter(|_| is_ours).unwrap_or(0)),
+            is_of_set: Uncompared(is_ours && stamp::is_of_set(head)),
             ..Self::default()
         }
     }
@@ -145,6 +147,13 @@ impl Holder {
     /// releases it when another process requests the key. See `router.retain`.
     pub fn may_be_idle(&self) -> bool {
         self.recall.is_some()
+    }
+
+    /// Returns true if the holder may keep this key while it waits for another (G15). Readers do not show their tokens,
+    /// and a retained lease keeps its token for the next call.
+    #[doc(hidden)]
+    pub fn may_be_a_set(&self) -> bool {
+        self.is_of_set.0 || self.is_shared() || self.may_be_idle()
     }
 
     /// Returns the router to recall the lock from, if it may be idle.

@@ -1,7 +1,7 @@
-//! The time in a token (O7), which tells how long its holder has had the key. It is only for display.
+//! What the bits of a token say (O7): since when its holder has the key, and whether it locks several keys.
 //!
-//! The 128 bits are a mark of 24, the seconds since the Unix epoch in 32, and 72 random bits. A token
-//! without the mark is all random.
+//! The 128 bits are a mark of 24, the seconds since the Unix epoch in 32, and 72 random bits. The last 8 of those are
+//! zero in a call for several keys. A token without the mark is all random.
 
 const MARK: u128 = 0x72_6c_6b;
 const RANDOM_BITS: u32 = 72;
@@ -11,6 +11,17 @@ const RANDOM_BITS: u32 = 72;
 pub fn stamped(random: u128, unix_seconds: u32) -> u128 {
     (MARK << u32::BITS | u128::from(unix_seconds)) << RANDOM_BITS
         | random & ((1 << RANDOM_BITS) - 1)
+}
+
+/// Marks the `bits` of a token as those of a call for several keys, or of another call (G15).
+#[inline]
+pub fn with_kind_of_call(bits: u128, is_of_set: bool) -> u128 {
+    if is_of_set { bits & !0xff } else { bits | 1 }
+}
+
+/// Returns true if the hex `digits` of a token are marked as those of a call for several keys.
+pub(super) fn is_of_set(digits: &[u8]) -> bool {
+    digits.ends_with(b"00")
 }
 
 /// Returns the time in the hex `digits` of a token.

@@ -202,10 +202,9 @@ impl Call for AcquireAll {
             0 => return Err(Error::NoKeys),
             given => check_count(given, MAX_KEYS)?,
         }
-        let (limits, mut guards) = (self.each.limits()?, Vec::new());
+        let limits = self.each.limits()?;
         let call = AcquireAllCall::new(self.each.clone(), &self.shared, limits);
-        let locked = call.lock_all(keys, &mut guards, |_| true).await;
-        locked.map_err(|failure| *failure.error)?;
+        let guards = call.lock_all(keys).await?;
         // A key that needed more attempts has recorded them.
         if guards.iter().all(|guard| guard.attempts() == 1) {
             events::attempts(1);

@@ -4,7 +4,6 @@
 //! while they hold none after it, so waiting callers cannot deadlock (G15). If no key is
 //! busy, one round takes them all.
 
-use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,20 +47,6 @@ enum Missing {
     Refused(Turn, Box<FailedAttempt>),
 }
 
-/// Why a call has given up.
-pub(super) struct Failure {
-    /// The index of the key that it could not lock, if one key is the cause.
-    pub(super) at: Option<usize>,
-    pub(super) error: Box<Error>,
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        let error = Box::new(error);
-        Self { at: None, error }
-    }
-}
-
 /// One acquire call for a set of keys.
 pub(super) struct AcquireAllCall<'k> {
     each: Acquire,
@@ -78,7 +63,10 @@ impl<'k> AcquireAllCall<'k> {
             reader: (!shared.is_empty()).then(|| each.clone().shared()),
             each,
             shared,
-            limits,
+            limits: Limits {
+                is_of_set: true,
+                ..limits
+            },
         }
     }
 
@@ -93,38 +81,29 @@ impl<'k> AcquireAllCall<'k> {
         AcquireCall { call, key, limits }
     }
 
-    /// Locks `keys`, which are sorted, and puts their leases into `guards`. After a failure, `guards` has the leases
-    /// of some first keys. So it has if `goes_on`, which learns how long each busy key took, returns false.
-    pub(super) async fn lock_all(
-        &self,
-        keys: &[Key],
-        guards: &mut Vec<Guard>,
-        mut goes_on: impl FnMut(Duration) -> bool,
-    ) -> Result<(), Failure> {
+    /// Locks `keys`, which are sorted, and returns their leases.
+    pub(super) async fn lock_all(&self, keys: &[Key]) -> Result<Vec<Guard>, Error> {
         debug_assert!(keys.is_sorted(), "one lock order prevents deadlocks");
         // Count the call again: waiting for a key suspends one count, but other keys stay locked.
         let _active = self.each.leases.active_calls.enter();
         if let Some(key) = self.shared.first() {
             self.each.check_shared(key, &self.limits).await?;
         }
-        guards.reserve(keys.len());
-        // The first round must not keep the other nodes' keys while one node hangs.
+        let mut guards = Vec::with_capacity(keys.len());
+        // A round must not keep the other nodes' keys while one node hangs.
         let mut is_hasty = self.each.leases.nodes().view.len() > 1;
         // The wait bounds the loop.
-        while !self
-            .win(keys, guards, take(&mut is_hasty), &mut goes_on)
-            .await?
-        {
+        while !self.win(keys, &mut guards, &mut is_hasty).await? {
             guards.clear();
             // After a shutdown, the next round fails with `Closed`.
             let is_late = self.limits.deadline.is_some_and(|end| clock::now() >= end);
             if (is_late || self.each.retry.is_one_try()) && !self.each.leases.lifecycle().is_shut()
             {
                 let (key, ttl) = (keys[0].clone(), self.limits.ttl.get());
-                return Err(self.limits.give_up(1, Error::TooSlow { key, ttl }).into());
+                return Err(self.limits.give_up(1, Error::TooSlow { key, ttl }));
             }
         }
-        Ok(())
+        Ok(guards)
     }
 
     /// Returns false if a lease was lost or given up, so that the call must start over.
@@ -132,13 +111,12 @@ impl<'k> AcquireAllCall<'k> {
         &self,
         keys: &[Key],
         guards: &mut Vec<Guard>,
-        mut is_hasty: bool,
-        goes_on: &mut impl FnMut(Duration) -> bool,
-    ) -> Result<bool, Failure> {
+        is_hasty: &mut bool,
+    ) -> Result<bool, Error> {
         let mut width = MAX_IN_FLIGHT;
         loop {
             self.each.leases.lifecycle().check()?;
-            let round = self.round(&keys[guards.len()..], width, take(&mut is_hasty));
+            let round = self.round(&keys[guards.len()..], width, *is_hasty);
             let Some(round) = self.keeping(guards, round).await else {
                 return Ok(false);
             };
@@ -148,7 +126,8 @@ impl<'k> AcquireAllCall<'k> {
             let (Some(missing), Some(obstacle)) = (keys.get(guards.len()), obstacle) else {
                 break;
             };
-            let (at, began) = (Some(guards.len()), clock::now());
+            // The next round follows this key's grant, which shows that its node was only slow.
+            *is_hasty &= !matches!(&obstacle, Missing::Refused(_, it) if !it.error.is_contention());
             // Boxed, so that waiting does not enlarge the future of a call whose keys are free.
             let mut locking = Box::pin(self.lock(missing, obstacle));
             let holds_others = !guards.is_empty() && !self.each.retry.is_one_try();
@@ -162,11 +141,8 @@ impl<'k> AcquireAllCall<'k> {
                 }
             };
             match locked {
-                Some(guard) => guards.push(guard.map_err(|error| Failure { at, ..error.into() })?),
+                Some(guard) => guards.push(guard?),
                 None => return Ok(false),
-            }
-            if !goes_on(clock::now().saturating_since(began)) {
-                break;
             }
         }
         match self.freshen_all(guards).await {
@@ -175,7 +151,7 @@ impl<'k> AcquireAllCall<'k> {
                 Ok(guards.iter().all(|guard| guard.lease().loss(now).is_none()))
             }
             Err(Error::Lost { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         }
     }
 

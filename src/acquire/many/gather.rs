@@ -1,16 +1,17 @@
 //! Collects a result for each key of an awaited `acquire_many`.
 //!
-//! The caller gets no lease before the last result, so a call that waited for all keys at once could deadlock with
-//! another one. It therefore takes them in order, as `acquire_all` does (G15). Where that would add up many waits, it
-//! waits for the remaining keys at once, but only for as long as they keep arriving.
+//! The call waits for all keys at once, and its caller gets no lease before the last result. So it could deadlock with
+//! another call for several keys, but with no other holder. A token shows which kind of call its holder is. While such
+//! a call has the first open key, this one waits for that key alone, and holds no later one (G15).
 
 use std::future::poll_fn;
+use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::acquire::Acquire;
+use crate::acquire::inspect::Replies;
 use crate::acquire::many::arrivals::{Arrivals, check};
-use crate::acquire::many::call::{AcquireAllCall, Failure};
-use crate::acquire::retry::Limits;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::Guard;
@@ -18,153 +19,108 @@ use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 use crate::telemetry::handles;
 
-/// The wait divided by this is reserved for the keys that follow one that stays busy.
-const RESERVE_DIVISOR: u32 = 3;
+/// The wait divided by this is reserved for the keys that follow one that a set keeps. With only a single attempt, a
+/// key whose holders keep changing would fail too.
+const RESERVE_DIVISOR: u32 = 10;
 
-/// For how many keys in a row a call waits in order. Behind another batch it waits only once.
-const WAITS_IN_ORDER: usize = 3;
+/// The first and the longest pause between two inspections of the first open key.
+const INSPECTION_PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
 
-/// The shortest pause between two grants that counts as a stall.
-const MIN_STALL: Duration = Duration::from_millis(10);
+type Results = [Option<Result<Guard, Error>>];
 
-/// The stall of readers, who begin with all keys at once: only in that way do they join their router's leases.
-const READERS_STALL: Duration = Duration::from_millis(100);
-
-/// A valid key of the call.
-struct Entry {
-    key: Key,
-    /// Its place in the caller's list.
-    index: usize,
-    result: Option<Result<Guard, Error>>,
+struct Gathering {
+    each: Acquire,
+    started: Instant,
+    /// In byte order.
+    keys: Vec<Key>,
+    /// The place of the first key that has no result.
+    first_open: AtomicUsize,
 }
 
 /// Returns the results of `keys`, in their order.
 pub(super) async fn gather(
-    mut each: Acquire,
+    each: Acquire,
     keys: Vec<Result<Key, Error>>,
 ) -> Vec<Result<Guard, Error>> {
-    let (started, leases) = (clock::now(), each.leases.clone());
-    let (mut entries, mut results) = (Vec::with_capacity(keys.len()), Vec::new());
+    let (mut valid, mut results) = (Vec::with_capacity(keys.len()), Vec::new());
     for (index, key) in keys.into_iter().enumerate() {
-        let result = None;
         match key {
-            Ok(key) => entries.push(Entry { key, index, result }),
+            Ok(key) => valid.push((key, index)),
             Err(error) => results.push((index, Err(error))),
         }
     }
-    entries.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-    let limits = if entries.is_empty() || each.retry.is_one_try() {
-        None
-    } else {
-        limits_of_order(&mut each).await
+    valid.sort_unstable();
+    let (keys, indices): (Vec<_>, Vec<_>) = valid.into_iter().unzip();
+    let mut taken = Vec::from_iter(keys.iter().map(|_| None));
+    let call = Gathering {
+        each,
+        started: clock::now(),
+        keys,
+        first_open: AtomicUsize::new(0),
     };
-    for round in 0.. {
-        let stall = match limits {
-            Some(_) if round == 0 && each.is_shared() => Some(READERS_STALL),
-            Some(limits) => take_in_order(&each, limits, &mut entries).await,
-            None => None,
-        };
-        let yields_until = limits.and_then(|it| it.deadline).unwrap_or(Instant::MAX);
-        let yield_at = |now: Instant| stall.map(|it| now + it).filter(|&it| it < yields_until);
-        if take_at_once(&each, started, yield_at, &mut entries).await {
-            break;
-        }
-    }
-    results.extend((entries.into_iter()).filter_map(|it| Some((it.index, it.result?))));
+    call.take_all(&mut taken).await;
+    results.extend(indices.into_iter().zip(taken.into_iter().flatten()));
     results.sort_unstable_by_key(|(index, _)| *index);
     handles::report_after_call();
     let results = results
         .into_iter()
-        .map(|(_, result)| check(&leases, result?));
+        .map(|(_, result)| check(&call.each.leases, result?));
     results.collect()
 }
 
-/// Returns the call's limits without the reserve. A failure repeats itself for each key in [`take_at_once`].
-async fn limits_of_order(each: &mut Acquire) -> Option<Limits> {
-    each.leases.flush_at_exit();
-    if !each.leases.readiness.is_connected() {
-        each.await_connect(None).await.ok()?;
-    }
-    let mut limits = each.limits().ok()?;
-    let reserve = |end: Instant| end.saturating_since(limits.started) / RESERVE_DIVISOR;
-    limits.deadline = limits.deadline.map(|end| end - reserve(end));
-    Some(limits)
-}
-
-/// Locks the open keys in byte order, until one fails or it has waited for [`WAITS_IN_ORDER`] of them. In that case,
-/// returns the median wait. Any other failure than that of a key's attempts repeats itself in [`take_at_once`].
-async fn take_in_order(each: &Acquire, limits: Limits, entries: &mut [Entry]) -> Option<Duration> {
-    let mut open = Vec::from_iter(entries.iter_mut().filter(|it| it.result.is_none()));
-    let keys = Vec::from_iter(open.iter().map(|it| it.key.clone()));
-    let shared = if each.is_shared() { &keys[..] } else { &[] };
-    let mut metrics = Vec::from_iter(keys.iter().map(|_| each.begin_metrics(each.kind())));
-
-    let _active = each.leases.active_calls.enter();
-    let (mut guards, mut waits) = (Vec::new(), Vec::new());
-    let goes_on = |wait| {
-        waits.push(wait);
-        waits.len() < WAITS_IN_ORDER
-    };
-    let call = AcquireAllCall::new(each.clone(), shared, limits);
-    let locked = call.lock_all(&keys, &mut guards, goes_on).await;
-    for guard in &guards {
-        guard.lease().share_warning(None);
-        guard.begin(None);
-    }
-    let waited = clock::now().saturating_since(limits.started);
-    let granted = metrics.drain(..guards.len());
-    granted.for_each(|mut it| it.granted(|| waited));
-    guards.iter().for_each(Guard::announce);
-
-    let taken = guards.len();
-    for (entry, guard) in open.iter_mut().zip(guards) {
-        entry.result = Some(Ok(guard));
-    }
-    // Unlike the wait, a key's attempts have no reserve.
-    if let Err(Failure {
-        at: Some(at),
-        error,
-    }) = locked
-        && each.retry.attempts.is_some()
-    {
-        open[at].result = Some(Err(metrics.swap_remove(at - taken).failed(*error, false)));
-    }
-    metrics.into_iter().for_each(|it| it.discard());
-    waits.sort_unstable();
-    (waits.len() == WAITS_IN_ORDER).then(|| waits[WAITS_IN_ORDER / 2].max(MIN_STALL))
-}
-
-/// Waits for all open keys at once, and returns true when each has its result.
-///
-/// While it holds a key after an open one, it may be part of a deadlock. If no result arrives until `yield_at` then, it
-/// releases those keys, and returns false.
-async fn take_at_once(
-    each: &Acquire,
-    started: Instant,
-    yield_at: impl Fn(Instant) -> Option<Instant>,
-    entries: &mut [Entry],
-) -> bool {
-    let open = (entries.iter().enumerate()).filter(|(_, it)| it.result.is_none());
-    let open = open.map(|(place, it)| (place, Ok(it.key.clone())));
-    let mut arrivals = Arrivals::new(each.clone(), started, open);
-    let (mut first_open, mut last_held) = (0, 0);
-    loop {
-        first_open += (entries[first_open..].iter())
-            .take_while(|it| it.result.is_some())
-            .count();
-        let limit = yield_at(clock::now()).filter(|_| first_open < last_held);
-        match clock::within(limit, poll_fn(|context| arrivals.poll_next(context))).await {
-            Some(Some((place, result))) => {
-                last_held = last_held.max(if result.is_ok() { place } else { 0 });
-                entries[place].result = Some(result);
+impl Gathering {
+    async fn take_all(&self, results: &mut Results) {
+        let retry = self.each.retry;
+        let ordered_time = retry.wait.map(|it| it - it / RESERVE_DIVISOR);
+        let yields_until = ordered_time.map_or(Instant::MAX, |it| self.started + it);
+        let all = 0..self.keys.len();
+        loop {
+            let may_yield = !retry.is_one_try() && clock::now() < yields_until;
+            let first = tokio::select! {
+                biased;
+                () = self.take(all.clone(), results) => return,
+                Some(first) = clock::within(Some(yields_until), self.key_of_a_set()), if may_yield => first,
+            };
+            for result in &mut results[first..] {
+                result.take_if(|it| it.is_ok());
             }
-            Some(None) => return true,
-            None => break,
+            clock::within(Some(yields_until), self.take(first..first + 1, results)).await;
         }
     }
-    drop(arrivals);
-    for entry in &mut entries[first_open..] {
-        entry.result.take_if(|it| it.is_ok());
+
+    /// Waits for the open keys at these `places`, all at once.
+    async fn take(&self, places: Range<usize>, results: &mut Results) {
+        let open = places.filter(|&place| results[place].is_none());
+        let open = open.map(|place| (place, Ok(self.keys[place].clone())));
+        let mut arrivals = Arrivals::new(self.each.clone(), self.started, open);
+        while let Some((place, result)) = poll_fn(|context| arrivals.poll_next(context)).await {
+            results[place] = Some(result);
+            let done = results[self.first_open.load(Relaxed)..].iter();
+            (self.first_open).fetch_add(done.take_while(|it| it.is_some()).count(), Relaxed);
+        }
     }
-    false
+
+    /// Waits until the first open key has a holder that may be waiting for a later key, and returns its place.
+    async fn key_of_a_set(&self) -> usize {
+        let [mut pause, longest] = INSPECTION_PAUSES;
+        loop {
+            clock::sleep_until(clock::now() + pause).await;
+            let first = self.first_open.load(Relaxed);
+            // The first inspection may see this call's own grant, which arrives before the second.
+            if self.is_held_by_a_set(first).await && self.is_held_by_a_set(first).await {
+                return first;
+            }
+            pause = longest.min(2 * pause);
+        }
+    }
+
+    async fn is_held_by_a_set(&self, place: usize) -> bool {
+        // Nothing follows the last key.
+        let Some([key, _, ..]) = self.keys.get(place..) else {
+            return false;
+        };
+        let found = self.each.leases.find_holder(key, Replies::Decisive).await;
+        found.is_ok_and(|it| it.is_some_and(|it| it.holder.may_be_a_set()))
+            && self.first_open.load(Relaxed) == place
+    }
 }

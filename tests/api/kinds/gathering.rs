@@ -44,11 +44,11 @@ async fn overlapping_calls_of_readers_and_writers_all_finish() {
 }
 
 #[tokio::test]
-async fn a_waiting_call_holds_no_later_key() {
+async fn a_call_that_waits_for_a_set_holds_no_later_key() {
     for arm in ARMS {
         let cluster = Cluster::start(arm, 3);
         let (router, other) = (cluster.router(1).await, cluster.router(1).await);
-        let theirs = other.acquire("b").await.unwrap();
+        let theirs = other.acquire_all(["b"]).await.unwrap();
         let call = tokio::spawn(router.acquire_many(["c", "b", "a"]).into_future());
         let is_waiting = || router.stats().waiting == 1 && locked(&cluster) == ["a", "b"];
         eventually(TEST_TIMEOUT, "it waits for b", is_waiting).await;
@@ -62,7 +62,7 @@ async fn a_waiting_call_holds_no_later_key() {
 async fn a_key_that_stays_busy_fails_alone() {
     let cluster = Cluster::start(Arm::Memory, 3);
     let (router, other) = (cluster.router(1).await, cluster.router(1).await);
-    let _stuck = other.acquire("b").await.unwrap();
+    let _stuck = other.acquire_all(["b"]).await.unwrap();
     // Its holders change, but it is never free.
     for _ in 0..2 {
         let router = cluster.router(1).await;
@@ -101,30 +101,22 @@ async fn the_waits_for_keys_that_others_use_in_turns_do_not_add_up() {
     let start = tokio::time::Instant::now();
     let results = router.acquire_many(names(100)).await;
     assert!(results.iter().all(|it| it.1.is_ok()), "{results:?}");
-    assert!(start.elapsed() < ms(7_500), "{:?}", start.elapsed());
+    assert!(start.elapsed() < ms(1_200), "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
-async fn a_call_that_waits_for_several_keys_at_once_yields_to_a_set() {
-    let cluster = Cluster::start(Arm::Memory, 3);
-    let (router, other) = (cluster.router(1).await, cluster.router(1).await);
-    let mut theirs = Vec::new();
-    for key in ["a", "b", "c", "d"] {
-        theirs.push(other.acquire(key).await.unwrap());
+async fn a_queue_of_calls_for_the_same_keys_is_served_without_a_pause() {
+    let (cluster, mut callers) = (Cluster::start(Arm::Memory, 3), JoinSet::new());
+    for _ in 0..12 {
+        let router = cluster.router(1).await;
+        callers.spawn(async move {
+            let results = router.acquire_many(names(20)).await;
+            assert!(results.iter().all(|it| it.1.is_ok()), "{results:?}");
+            tokio::time::sleep(ms(1_000)).await;
+        });
     }
-    let keys = ["a", "b", "c", "d", "e"];
-    let call = tokio::spawn(router.acquire_many(keys).wait(Duration::MAX).into_future());
-    for guard in theirs.drain(..3) {
-        tokio::time::sleep(ms(500)).await;
-        drop(guard);
-    }
-    tokio::time::sleep(ms(200)).await;
-    assert_eq!(locked(&cluster), keys);
-    // The holder of "d" goes on in order, as `acquire_all` would.
-    theirs.push(other.acquire("e").await.unwrap());
-    drop(theirs);
-    assert_eq!(granted(&call.await.unwrap()), keys);
+    callers.join_all().await;
 }
 
 #[tokio::test(start_paused = true)]
