@@ -19,7 +19,7 @@ say() { printf '\n== %s (%d s)\n' "$*" "$SECONDS"; }
 packages=(--workspace --exclude ringlock-modes --exclude ringlock-model --all-features)
 nextest=(with_signals cargo nextest run "${packages[@]}")
 # The other ignored tests only need more than redis-server, or an idle machine.
-nightly='test(/::(locks_under_load_for_minutes|idle_leases_are_limited|no_renewed_lease_is_lost)$/)
+nightly='test(/::(locks_under_load_for_minutes|locks_beside_work_on_a_replica_for_minutes|idle_leases_are_limited|no_renewed_lease_is_lost)$/)
   | test(/::(the_events_at_the_default_times|ordinary_events|the_page_in_a_browser|for_every_pair_of_conditions)$/)
   | test(/::the_readme_works_with_(a_git_url|the_packed_crates)$/)
   | test(/::a_million_events_are_applied_once_through_faults$/)'
