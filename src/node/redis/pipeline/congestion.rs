@@ -155,6 +155,11 @@ impl Window {
         queueing.min(self.max_queueing)
     }
 
+    /// Returns how long a batch may queue inside the server.
+    pub(crate) fn max_queueing(&self) -> Duration {
+        self.max_queueing
+    }
+
     /// Returns the round-trip time if the server is distant.
     pub(crate) fn distant_rtt(&self) -> Option<Duration> {
         (self.min_rtt? >= MIN_DISTANT_RTT).then_some(self.base_rtt)

@@ -91,8 +91,10 @@ pub(crate) struct Writer {
     in_flight: InFlight,
     /// When the next heartbeat is due. See [`HEARTBEAT_INTERVAL`].
     pub(crate) heartbeat: Option<Instant>,
-    /// Whether the queued extends have waited for a heartbeat. They are then sent whatever is in flight (X14).
+    /// Whether a heartbeat has found the last batch overdue. Queued extends are then sent whatever is in flight (X14).
     pub(crate) are_extends_due: bool,
+    /// When that will be. Extends that went sooner would form many small batches, which cost an overloaded server dearly.
+    overdue_at: Instant,
     /// The moving average of batch sizes.
     usual_size: f32,
     /// The node's task has been asked to send the queued requests.
@@ -144,6 +146,7 @@ impl Writer {
             in_flight: InFlight::default(),
             heartbeat: None,
             are_extends_due: false,
+            overdue_at: Instant::default(),
             usual_size: 0.0,
             is_gathering: false,
             flush: Flush::default(),
@@ -181,6 +184,7 @@ impl Writer {
                 return;
             };
             let now = clock::now();
+            self.overdue_at = now + self.window.max_queueing();
             if queue.len() > MAX_BATCH {
                 self.shed_load(queue, now, answers);
             }
@@ -353,7 +357,7 @@ impl Writer {
     pub(crate) fn stop_heartbeat(&mut self, now: Instant) -> Option<Instant> {
         let due = self.heartbeat.take_if(|due| *due <= now)?;
         self.in_flight.discount_stall(due, now);
-        self.are_extends_due = true;
+        self.are_extends_due |= now >= self.overdue_at;
         Some(due)
     }
 
