@@ -39,7 +39,7 @@ use crate::clock;
 use crate::node::redis::codec::capabilities::Dialect;
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
 use crate::node::redis::codec::request::{Completions, closed, deliver};
-use crate::node::redis::codec::silence::Silence;
+use crate::node::redis::codec::silence::{SILENCE_TIMEOUT, Silence};
 use crate::node::redis::connection::address::Address;
 use crate::node::redis::connection::clock_monitor;
 use crate::node::redis::connection::clock_monitor::{ClockCheck, ClockMonitor};
@@ -274,10 +274,11 @@ impl<'a> ConnectionReader<'a> {
         let asked_at = self.in_flight.front().map_or(now, |oldest| oldest.sent_at);
         self.silence.discount_until(asked_at);
         let mut silence = self.silence.after(self.pipeline.queueing());
-        let extends = (self.in_flight.iter()).filter(|it| matches!(it.kind, GroupKind::Extend(_)));
-        for pending in extends.flat_map(|it| &it.requests) {
-            if let Request::Extend { ttl, .. } = pending.request {
-                silence.spare(ttl.get());
+        if now >= self.silence.heard_at() + SILENCE_TIMEOUT / 2 {
+            for pending in self.in_flight.iter().flat_map(|it| &it.requests) {
+                if let Request::Extend { ttl, .. } = pending.request {
+                    silence.spare(ttl.get());
+                }
             }
         }
         self.pipeline.expire(now, silence.heard_at());
