@@ -43,6 +43,13 @@ impl RenewalSchedule {
         }
     }
 
+    /// Gives the holder of a grant that arrives at `now` a moment before the first renewal, out of the time
+    /// that is `left`. An overloaded server grants late, and would otherwise get a renewal for every short job.
+    pub fn after_grant(mut self, now: Instant, left: Duration) -> Self {
+        self.at = self.at.max(now + Duration::from_nanos(nanos(left) / 16));
+        self
+    }
+
     /// Records the success of an extend that began at `t0`, in a view that grants `max_ttl`. The lease counts from
     /// then, so a slow reply must not postpone the next renewal (X10).
     /// The next one is up to a tenth of the interval early, so that renewals that
@@ -139,6 +146,14 @@ mod tests {
                 0
             );
         }
+    }
+
+    #[test]
+    fn a_late_grant_is_renewed_soon_but_not_at_once() {
+        let after =
+            |delay| RenewalSchedule::new(INTERVAL, T0, 0.0).after_grant(T0 + delay, INTERVAL);
+        assert_eq!(secs(&after(INTERVAL / 2)), 10.0);
+        assert_eq!(secs(&after(INTERVAL)), 10.625);
     }
 
     #[test]

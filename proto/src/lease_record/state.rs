@@ -298,9 +298,11 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         self.record.granted(grant.fences, until, grant.known);
         let trip = now.saturating_since(self.began).as_micros();
         self.rtt = u32::try_from(trip).unwrap_or(u32::MAX);
-        let interval = |keep| renewal_interval(keep, ttl, self.began, until);
-        let schedule = |keep| RenewalSchedule::new(interval(keep), self.began, random);
-        self.renewals = self.terms.keep_alive.map(schedule);
+        self.renewals = self.terms.keep_alive.map(|keep| {
+            let interval = renewal_interval(keep, ttl, self.began, until);
+            let left = interval.min(until.saturating_since(now));
+            RenewalSchedule::new(interval, self.began, random).after_grant(now, left)
+        });
     }
 
     fn renew_from(&mut self, now: Instant, random: f64) {

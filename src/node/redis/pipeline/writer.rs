@@ -50,6 +50,10 @@ use crate::telemetry::handles::HistogramHandle;
 /// twice, because it must be released.
 const ANSWER_TIME_MARGIN: u32 = 2;
 
+/// A batch is overdue after this multiple of the queueing that the window accepts. An overloaded server is
+/// kept close to that bound.
+const OVERDUE_FACTOR: u32 = 2;
+
 /// From this average batch size on, callers leave sending to the node's task, which first lets all
 /// runnable tasks add their requests. Smaller batches are sent directly, because waking the task
 /// would be most of their cost. A lower value slows 16 callers of one node.
@@ -184,7 +188,7 @@ impl Writer {
                 return;
             };
             let now = clock::now();
-            self.overdue_at = now + self.window.max_queueing();
+            self.overdue_at = now + OVERDUE_FACTOR * self.window.max_queueing();
             if queue.len() > MAX_BATCH {
                 self.shed_load(queue, now, answers);
             }
