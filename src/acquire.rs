@@ -5,7 +5,6 @@ mod call;
 mod candidate;
 pub(crate) mod election;
 pub(crate) mod failure;
-mod fifo;
 pub(crate) mod inspect;
 mod limiter;
 pub(crate) mod many;
@@ -14,10 +13,9 @@ mod restart;
 pub(crate) mod retry;
 pub(crate) mod settings;
 mod shared;
-pub(crate) mod wait;
+mod waiting;
 pub(crate) mod watch;
 mod wrapper;
-mod yielding;
 
 use std::pin::pin;
 use std::slice;
@@ -214,6 +212,7 @@ impl Acquire {
             deadline,
             is_single: self.retry.is_single,
             is_hasty: false,
+            is_of_group: false,
             is_of_set: self.rare().attempt_limiter.is_some(),
         };
         let mut connected = self.leases.connected(deadline).await;
@@ -251,6 +250,7 @@ impl Acquire {
             deadline: self.retry.deadline(started, node_timeout),
             is_single: self.retry.is_single,
             is_hasty: false,
+            is_of_group: false,
             is_of_set: self.rare().attempt_limiter.is_some(),
         })
     }

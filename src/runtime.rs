@@ -9,6 +9,7 @@ pub(crate) mod exit;
 pub(crate) mod fork;
 pub(crate) mod helper;
 pub(crate) mod identity_hasher;
+pub(crate) mod inline_task;
 pub(crate) mod lifecycle;
 pub(crate) mod log_queue;
 pub(crate) mod random;

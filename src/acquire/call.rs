@@ -1,54 +1,40 @@
 //! Runs one acquire call for one key. Rule numbers refer to `docs/PROTOCOL.md`.
 //!
-//! # States
-//!
-//! - **Queued locally**: the call waits for its *turn*, the right to compete for the key on behalf
-//!   of this router (`lease/local_queue.rs`).
-//! - **Reusing**: if the previous turn left a suitable idle lease, the call takes that lease over
-//!   and finishes without a request (I1).
-//! - **Yielding**: if this process has just held the key, the call joins the FIFO queue of waiting
-//!   processes (`fifo.rs`). Without such a queue, it may pause instead. `yielding.rs` decides.
-//! - **Attempting**: the call asks the key's nodes for a lease.
-//! - **Waiting**: after a transient failure, the call waits (`fifo.rs`, `wait.rs`) and attempts
-//!   again, until it reaches its deadline or attempt limit.
+//! The call takes its *turn*, the right to compete for the key on behalf of this router
+//! (`lease/local_queue.rs`). If the previous turn has left a suitable idle lease, the call takes that
+//! over without a request (I1). Otherwise it makes one attempt. If it gets no turn, must let other
+//! processes go first, or is refused, it goes on in `waiting.rs`.
 //!
 //! # Invariants
 //!
 //! - Every attempt has a fresh token, so a late release cannot delete the entry of a later attempt
 //!   (G1). A failed or dropped attempt releases its own entries (G9).
-//! - The call keeps its turn across retries. Dropping the call passes the turn on.
-//! - Turns and queues affect only fairness and load. The nodes enforce mutual exclusion, so an
-//!   attempt without a turn is safe.
-//!
-//! # Lock order
-//!
-//! This module holds no mutex itself. A call takes its local turn first, then its place in the FIFO
-//! queue, then, for one attempt at a time, a permit of the batch's concurrency limit.
+//! - Dropping the call passes the turn on.
+//! - Turns affect only fairness and load. The nodes enforce mutual exclusion, so an attempt without a
+//!   turn is safe.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::Acquire;
 use crate::acquire::failure::{FailedAttempt, with_age};
-use crate::acquire::fifo::Waiter;
-use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
+use crate::acquire::waiting::Arrival;
 use crate::acquire::wrapper::Call;
 use crate::clock;
 use crate::error::{Error, Loss};
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::lifecycle::operation::TimeLimit;
 use crate::lease::lifecycle::owner_attempt::PendingAttempt;
-use crate::lease::local_queue::QueueHistory;
+use crate::lease::local_queue::Expires;
 use crate::lease::local_queue::queue::Blocker;
 use crate::lease::local_queue::ticket::Ticket;
-use crate::lease::local_queue::{Admission, Expires};
 use crate::lease::reuse::retained::idle::NextHolder;
 use crate::lease::state::Lease;
 use crate::proto::lease::Key;
 use crate::proto::lease_record::state::LeaseState;
 use crate::proto::operation::acquire::{Denied, Grant};
+use crate::proto::operation::waiting::behind::CallTimes;
 use crate::proto::time::Instant;
 use crate::telemetry::events;
 use crate::telemetry::stats::CallMetrics;
@@ -100,16 +86,11 @@ impl Call for Acquire {
     }
 
     async fn take(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
+        let call = self.acquire_call()?;
         if self.is_shared() {
-            return Box::pin(self.read(metrics)).await;
+            return Box::pin(call.read(metrics)).await;
         }
-        let acquire_call = self.acquire_call()?;
-        let mut turn = acquire_call.turn().await?;
-        let guard = match acquire_call.take_over(&mut turn) {
-            Some(kept) => kept,
-            None => acquire_call.compete(&mut turn).await?,
-        };
-        acquire_call.begin(guard, turn, metrics)
+        call.lock(metrics).await
     }
 }
 
@@ -125,24 +106,61 @@ impl Acquire {
 }
 
 impl AcquireCall<'_> {
-    /// Waits for the caller's turn in the local queue.
-    pub(super) async fn turn(&self) -> Result<Turn, Error> {
-        match self.join() {
-            Admission::Settled(entered) => self.turn_from_admission(entered),
-            // Boxed to keep the future small, because few calls wait.
-            Admission::Wait(wait) => {
-                self.turn_from_admission(Box::pin(self.call.leases.suspended(wait.turn())).await?)
+    /// Takes the key, and hands its lease to the caller.
+    #[inline]
+    pub(super) async fn lock(&self, metrics: &mut CallMetrics) -> Result<Guard, Error> {
+        let taken = match self.enter()? {
+            Ok(turn) => self.use_turn(turn).await?,
+            Err(arrival) => Err(arrival),
+        };
+        let guard = match taken {
+            Ok(guard) => {
+                events::attempts(1);
+                guard
             }
-        }
+            // Few calls wait, so the box keeps that out of every call's future.
+            Err(arrival) => Box::pin(self.wait(arrival)).await?,
+        };
+        metrics.granted(|| guard.waited_since(self.limits.started));
+        guard.announce();
+        Ok(guard)
     }
 
-    /// Joins the key's local queue. A single attempt or an adoption only takes a free turn.
-    pub(super) fn join(&self) -> Admission<Lease> {
-        let queues = &self.call.leases.queues;
-        if self.bypasses_queue() {
-            Admission::Settled(queues.try_enter(self.key, clock::now()))
+    /// Takes over an idle lease, or makes one attempt. Without a grant, returns how the call arrives in the lane.
+    #[inline]
+    pub(super) async fn use_turn(&self, mut turn: Turn) -> Result<Result<Guard, Arrival>, Error> {
+        let counters = self.call.leases.counters();
+        let guard = if let Some(kept) = self.take_over(&mut turn) {
+            counters.reused.increment();
+            kept
+        } else if self.must_queue(&turn) {
+            return Ok(Err(Arrival::with_turn(turn, None)));
         } else {
-            queues.join(self.key, self.limits.deadline, clock::now())
+            if let Some(pause) = self.pause(&mut turn) {
+                Box::pin(self.leave_to_others(pause)).await?;
+            }
+            let won = match self.attempt(self.waits_for_local_readers()).await {
+                Ok(won) => won,
+                Err(failed) => return Ok(Err(Arrival::with_turn(turn, Some(failed)))),
+            };
+            counters.granted.increment();
+            self.call.guard(won)
+        };
+        self.hand_over(&guard, turn)?;
+        Ok(Ok(guard))
+    }
+
+    /// Takes the key's turn. If another local caller has it, returns how this one arrives in the lane.
+    #[inline]
+    pub(super) fn enter(&self) -> Result<Result<Turn, Arrival>, Error> {
+        match self.call.leases.queues.try_enter(self.key, clock::now()) {
+            Ok(ticket) => Ok(Ok(Some(ticket))),
+            Err(blocker) if self.bypasses_queue() => self.bypass(blocker).map(|()| Ok(None)),
+            Err(Blocker::Contender) => Ok(Err(Arrival::default())),
+            Err(Blocker::Holder(lease)) => Ok(Err(Arrival {
+                held_until: Some(lease.valid_until()),
+                ..Arrival::default()
+            })),
         }
     }
 
@@ -156,33 +174,21 @@ impl AcquireCall<'_> {
         self.call.rare().previous_token.is_some()
     }
 
-    /// Converts the local queue's result into a turn, or into the call's error.
-    pub(super) fn turn_from_admission(
-        &self,
-        entered: Result<Ticket<Lease>, Blocker<Lease>>,
-    ) -> Result<Turn, Error> {
-        let blocker = match entered {
-            Ok(ticket) => return Ok(Some(ticket)),
-            Err(blocker) => blocker,
-        };
+    /// Fails unless a call that does not wait for `blocker` can attempt without a turn.
+    pub(super) fn bypass(&self, blocker: Blocker<Lease>) -> Result<(), Error> {
         self.call.leases.lifecycle().check()?;
         let now = clock::now();
         let busy = match blocker {
             // The caller ahead does not hold the key, so only the nodes know whether it is free.
-            Blocker::Contender(_) if self.bypasses_queue() => return Ok(None),
-            Blocker::Contender(met) => self.queue_error(&met),
+            Blocker::Contender => return Ok(()),
             // B12: `check` ends an expired lease. Otherwise a guard that nobody drops would make a
             // free key appear contended.
-            Blocker::Holder(lease) if lease.check(now).is_some() => return Ok(None),
+            Blocker::Holder(lease) if lease.check(now).is_some() => return Ok(()),
             Blocker::Holder(_) if self.is_adoption() => Error::Lost {
                 key: self.key.clone(),
                 reason: Loss::TakenOver,
             },
-            Blocker::Holder(lease) => Error::Contended {
-                key: self.key.clone(),
-                holder: Some(with_age(lease.token.holder())),
-                remaining: Some(lease.read(LeaseState::valid_until).saturating_since(now)),
-            },
+            Blocker::Holder(lease) => self.held_by(&lease, now),
         };
         Err(self.give_up(0, busy))
     }
@@ -191,7 +197,7 @@ impl AcquireCall<'_> {
     /// that it does not block the attempt that follows.
     pub(super) fn take_over(&self, turn: &mut Turn) -> Option<Guard> {
         let ticket = turn.as_mut()?;
-        let idle = ticket.take_idle()?;
+        let idle = ticket.idle.take()?;
         let rare = self.call.rare();
         // Queues are indexed by hash, so the lease could be another key's. A minimum hold time or
         // grace period needs longer-lived entries (R5), and an adoption needs a SWAP (H2).
@@ -218,50 +224,9 @@ impl AcquireCall<'_> {
         }
     }
 
-    /// Acquires the key from its nodes, retrying within the call's limits.
-    pub(super) async fn compete(&self, turn: &mut Turn) -> Result<Guard, Error> {
-        debug_assert!(
-            self.key.as_permit().is_none(),
-            "permits have their own call"
-        );
-        let (must_queue, pause) = (self.must_queue(turn), self.pause(turn));
-        // Boxed: few calls have to let other processes go first.
-        let (failed, waiter) = if must_queue || pause.is_some() {
-            let mut waiter = Box::pin(self.yield_to_others(turn, must_queue, pause)).await?;
-            let waits_for_readers = self.waits_for_local_readers();
-            match Box::pin(self.attempt_after_wait(&mut waiter, 1, waits_for_readers)).await {
-                Ok(guard) => return Ok(guard),
-                Err(failed) => (failed, Some(waiter)),
-            }
-        } else {
-            match self.attempt(self.waits_for_local_readers()).await {
-                Ok(won) => {
-                    events::attempts(1);
-                    return Ok(self.call.guard(won));
-                }
-                Err(failed) => (failed, None),
-            }
-        };
-        // Boxed, so that the retry state does not enlarge an uncontended call's future.
-        Box::pin(self.retry(turn, failed, waiter)).await
-    }
-
-    /// Makes attempt number `attempts` of a call that has waited for other processes.
-    async fn attempt_after_wait(
-        &self,
-        waiter: &mut Waiter<'_>,
-        attempts: u32,
-        waits_for_readers: bool,
-    ) -> Result<Guard, Box<FailedAttempt>> {
-        let won = self.attempt(waits_for_readers).await?;
-        waiter.on_granted();
-        events::attempts(attempts);
-        Ok(self.call.guard(won).after(attempts))
-    }
-
     /// Returns true if the call will wait for readers of this process. A writer can then set its
     /// intent (W2) in the first attempt.
-    fn waits_for_local_readers(&self) -> bool {
+    pub(super) fn waits_for_local_readers(&self) -> bool {
         !self.call.retry.is_one_try() && self.call.leases.shared_keys.are_read(self.key)
     }
 
@@ -296,7 +261,7 @@ impl AcquireCall<'_> {
             pending: PendingAttempt::start(&lease, instead_of, limit),
             // Node timeouts fire on the router's runtime. If that runtime has stopped, a caller
             // on another one would wait forever without its own timer.
-            own_limit: is_on_other_runtime.then(|| self.runtime_deadline(&lease, now)),
+            own_limit: is_on_other_runtime.then(|| self.runtime_deadline(now)),
             lease,
         }
     }
@@ -329,9 +294,13 @@ impl AcquireCall<'_> {
 
     /// Returns when a caller on another runtime concludes that the router's runtime has stopped.
     /// That runtime may only be blocked for a while, so the call uses its whole wait.
-    pub(super) fn runtime_deadline(&self, lease: &Lease, now: Instant) -> Instant {
-        let limit = now + MAX_ATTEMPT_ROUNDS * lease.view_nodes.node_timeout(self.limits.ttl);
+    pub(super) fn runtime_deadline(&self, now: Instant) -> Instant {
+        let limit = now + self.longest_attempt();
         self.limits.deadline.map_or(limit, |end| end.max(limit))
+    }
+
+    pub(super) fn longest_attempt(&self) -> Duration {
+        MAX_ATTEMPT_ROUNDS * self.node_timeout()
     }
 
     /// Returns until when an attempt that starts at `now` waits for busy nodes. A caller on another
@@ -354,76 +323,11 @@ impl AcquireCall<'_> {
         }
     }
 
-    /// Retries after a failed first attempt, until the lease is granted or a limit is reached.
-    /// Records each error in the local queue, for callers that time out there.
-    pub(super) async fn retry(
-        &self,
-        turn: &mut Turn,
-        mut failed: Box<FailedAttempt>,
-        waiter: Option<Box<Waiter<'_>>>,
-    ) -> Result<Guard, Error> {
-        let Self { call, limits, .. } = *self;
-        let mut waiter = waiter.unwrap_or_else(|| self.waiter(turn, failed.elapsed()));
-        let _waiting = call.leases.counters().waiting.enter();
-        let mut pacer = call.retry.pacer();
-        let mut attempts = 1;
-        let mut waits_for_readers = self.waits_for_local_readers();
-        // The error that preceded the latest attempt.
-        let mut before = self.error_while_queued(turn, failed.began);
-        let mut restarts = Restarts::new(limits, self.restart_deadline());
-        loop {
-            // A closed router has closed its nodes, so further attempts could only fail.
-            call.leases.lifecycle().check()?;
-            if !restarts.is_due(&mut failed, self.is_last(attempts)).await? {
-                let until = self.next_attempt_by(attempts, &failed, &restarts);
-                // If the deadline cut the attempt short, keep the previous error. Otherwise
-                // ordinary contention would be reported as an outage.
-                let error = match before.take() {
-                    Some(before) if failed.is_less_specific(&limits) => before,
-                    _ => failed.error,
-                };
-                // An adoption's error does not tell other callers why the key is unavailable.
-                if let Some(ticket) = turn
-                    && !self.is_adoption()
-                {
-                    // Readers behind this one must learn of a writer too.
-                    let explained = call.is_shared().then(|| waiter.explain(error.clone()));
-                    ticket.failed(explained.as_ref().unwrap_or(&error));
-                }
-                let (view_nodes, conflict) = (&failed.view_nodes, &failed.conflict);
-                // W2: a writer that first meets readers retries at once, to set its intent. Until
-                // then, new readers are admitted and could starve the writer. A try-lock does not
-                // wait for readers.
-                let is_news = conflict.are_readers()
-                    && !call.retry.is_one_try()
-                    && !std::mem::replace(&mut waits_for_readers, true)
-                    && !call.is_shared();
-                let goes_on = match until.filter(|_| error.is_transient()) {
-                    Some(_) if is_news => true,
-                    Some(until) => {
-                        let wait = pin!(waiter.wait(&mut pacer, view_nodes, conflict, until));
-                        call.leases.suspended(wait).await?
-                    }
-                    None => false,
-                };
-                if !(goes_on || error.is_contention() && self.has_overslept(failed.began)) {
-                    events::attempts(attempts);
-                    return Err(self.give_up(attempts, waiter.explain(error)));
-                }
-                before = Some(error);
-                attempts += 1;
-            }
-            let next = Self {
-                limits: restarts.next_limits(),
-                ..*self
-            };
-            failed = match next
-                .attempt_after_wait(&mut waiter, attempts, waits_for_readers)
-                .await
-            {
-                Ok(guard) => return Ok(guard),
-                Err(failed) => failed,
-            };
+    pub(super) fn times(&self) -> CallTimes {
+        CallTimes {
+            started: self.limits.started,
+            deadline: self.limits.deadline,
+            node_timeout: self.node_timeout(),
         }
     }
 
@@ -448,64 +352,28 @@ impl AcquireCall<'_> {
                 .is_some_and(|max| attempts >= max)
     }
 
-    /// Returns the deadline of the wait for the next attempt: `Some(None)` if the wait is
-    /// unlimited, and `None` if the limits allow no further attempt.
-    fn next_attempt_by(
-        &self,
-        attempts: u32,
-        failed: &FailedAttempt,
-        restarts: &Restarts,
-    ) -> Option<Option<Instant>> {
-        let retry = &self.call.retry;
-        if !self.is_last(attempts) {
-            return Some(self.limits.deadline);
-        }
-        // I4: a recall frees an idle lease at once, so even a single-attempt call retries once.
-        // Otherwise `try_acquire` would fail on a key that nobody is using.
-        let is_free_soon = attempts == 1 && retry.is_one_try() && failed.conflict.may_be_idle();
-        let soon = || clock::now() + failed.view_nodes.node_timeout(self.limits.ttl);
-        is_free_soon.then(|| Some(soon().min(restarts.retry_until())))
-    }
-
-    /// Returns the error that the caller learned of in the local queue, to report if the deadline
-    /// cuts its own attempt short. A waiting caller without a turn has reached its deadline behind
-    /// a lease that had ended by then.
-    fn error_while_queued(&self, turn: &Turn, attempted_at: Instant) -> Option<Error> {
-        if self.is_adoption() {
-            return None;
-        }
-        let is_early = self.limits.deadline.is_none_or(|end| attempted_at < end);
-        match turn {
-            Some(ticket) => {
-                // A reader may have inherited a failure without queuing.
-                let inherited = || self.call.leases.queues.last_failure(self.key);
-                let met = ticket
-                    .met()
-                    .or_else(|| inherited().map(QueueHistory::Failed));
-                met.map(|met| self.queue_error(&met))
-            }
-            None if self.call.retry.is_one_try() => None,
-            // The shared keys of `acquire_all` never queue.
-            None if self.call.is_shared() && is_early => None,
-            None => Some(self.queue_error(&QueueHistory::Held)),
+    /// Returns the error for a key that `lease` of this process holds.
+    pub(super) fn held_by(&self, lease: &Lease, now: Instant) -> Error {
+        Error::Contended {
+            key: self.key.clone(),
+            holder: Some(with_age(lease.token.holder())),
+            remaining: Some(lease.read(LeaseState::valid_until).saturating_since(now)),
         }
     }
 
-    /// Returns the error for a caller that timed out in the local queue.
-    pub(super) fn queue_error(&self, met: &QueueHistory) -> Error {
-        let key = self.key;
-        match met {
-            QueueHistory::Held => Error::Contended {
-                key: key.clone(),
-                holder: None,
-                remaining: None,
-            },
-            QueueHistory::Failed(error) => (**error).clone(),
-            QueueHistory::Unanswered => {
-                let view_nodes = self.call.leases.nodes();
-                view_nodes.no_quorum(key, 0, &view_nodes.view.place(key), Vec::new())
-            }
+    /// Returns the error for a caller that has waited for holders which no attempt has named.
+    pub(super) fn contended(&self) -> Error {
+        Error::Contended {
+            key: self.key.clone(),
+            holder: None,
+            remaining: None,
         }
+    }
+
+    /// Returns the error for a caller that has only waited for replies.
+    pub(super) fn unanswered(&self) -> Error {
+        let view_nodes = self.call.leases.nodes();
+        view_nodes.no_quorum(self.key, 0, &view_nodes.view.place(self.key), Vec::new())
     }
 
     /// Returns the call's final error, given the number of attempts and the `last` error.
@@ -528,29 +396,31 @@ impl AcquireCall<'_> {
         }
     }
 
-    /// Hands the lease to its caller.
-    pub(super) fn begin(
-        &self,
-        guard: Guard,
-        turn: Turn,
-        metrics: &mut CallMetrics,
-    ) -> Result<Guard, Error> {
-        self.check_still_valid(&guard)?;
-        guard.begin(turn);
-        metrics.granted(|| guard.waited_since(self.limits.started));
-        guard.announce();
-        Ok(guard)
+    /// Begins a granted lease for its caller. It keeps the `turn`, unless others may share the key.
+    #[inline]
+    pub(super) fn hand_over(&self, guard: &Guard, turn: Turn) -> Result<(), Error> {
+        if !self.limits.is_of_group {
+            self.check_still_valid(guard)?;
+        }
+        if self.call.is_shared() {
+            self.begin_reading(guard, turn);
+        } else if self.limits.is_of_group {
+            guard.keep_turn(turn);
+        } else {
+            guard.begin(turn);
+        }
+        Ok(())
     }
 }
 
-/// Records the outcome of an attempt at `lease` in the metrics, and converts it to a result.
+/// Converts the outcome of an attempt at `lease` to a result. Counts a refusal; a grant counts when its call has it.
 pub(super) fn record_outcome(
     lease: Arc<Lease>,
     outcome: Result<Grant, Denied>,
 ) -> Result<Granted, Box<FailedAttempt>> {
     match outcome {
         Ok(grant) => {
-            count_grant(&lease, &grant);
+            count_write_back(&lease, &grant);
             let fence = grant.fences.current();
             Ok(Granted { lease, fence })
         }
@@ -562,11 +432,8 @@ pub(super) fn record_outcome(
     }
 }
 
-/// Counts a successful attempt.
-pub(super) fn count_grant(lease: &Lease, grant: &Grant) {
-    let counters = &lease.context.counters;
-    counters.granted.increment();
+pub(super) fn count_write_back(lease: &Lease, grant: &Grant) {
     if grant.wrote_back {
-        counters.write_backs.increment();
+        lease.context.counters.write_backs.increment();
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::retry::Limits;
-use crate::acquire::wait::Conflict;
+use crate::acquire::waiting::conflict::Conflict;
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::{Error, Loss};

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Semaphore;
 
 use crate::acquire::call::AcquireCall;
-use crate::clock;
 use crate::proto::time::Instant;
 
 /// The maximum number of attempts in flight per owner node. The limit is per node so that an
@@ -57,12 +56,5 @@ impl AcquireCall<'_> {
             }
             _ => limit,
         }
-    }
-
-    /// Returns true if a key of `acquire_many` was not polled from `began` until long after the
-    /// deadline. Its holder may have released it in time.
-    pub(super) fn has_overslept(&self, began: Instant) -> bool {
-        let is_missed = |end| began < end && clock::now() > end + self.node_timeout();
-        self.call.rare().attempt_limiter.is_some() && self.limits.deadline.is_some_and(is_missed)
     }
 }

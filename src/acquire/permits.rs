@@ -4,8 +4,7 @@ mod call;
 mod dispatcher;
 mod guard;
 mod history;
-mod lane;
-mod polling;
+mod waiting;
 
 use std::fmt;
 use std::pin::pin;
@@ -14,22 +13,37 @@ use std::time::Duration;
 
 use self::call::AcquirePermitCall;
 pub use self::guard::PermitGuard;
-pub(crate) use self::lane::Semaphores;
+use self::history::History;
 use crate::acquire::many::GuardSet;
 use crate::acquire::settings::settings;
+use crate::acquire::waiting::Tries;
 use crate::acquire::wrapper::{self, Call};
 use crate::acquire::{Acquire, Acquiring};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::Error;
 use crate::lease::cancel::unless_lost;
-use crate::lease::guard::Guard;
 use crate::lease::leases::Leases;
 use crate::lease::scoped::{Fallible, WithError, flatten, flatten_fallible};
+use crate::node::MemoryQueues;
 use crate::proto::lease::{IntoKey, Key};
 use crate::telemetry::events;
 use crate::telemetry::metrics::LockKind;
 use crate::telemetry::stats::CallMetrics;
+
+/// What one router knows about its semaphores.
+#[derive(Default)]
+pub(crate) struct Semaphores {
+    history: Arc<History>,
+    /// Orders this router's own waiters if no node can keep a queue.
+    local_queues: Arc<MemoryQueues>,
+}
+
+impl fmt::Debug for Semaphores {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Semaphores").finish_non_exhaustive()
+    }
+}
 
 /// A distributed semaphore, which limits the number of concurrent holders across all processes. The
 /// number of permits is a cluster setting: add it with
@@ -296,10 +310,14 @@ impl Call for AcquirePermit {
             semaphore: self.key.clone()?,
             weight: self.weight,
             limits: self.each.limits()?,
+            semaphores: Arc::clone(&self.semaphores),
         };
-        let mut attempts = 0;
+        let mut tries = Tries {
+            arrived: call.limits.started,
+            ..Tries::default()
+        };
         let won = loop {
-            match self.win(&call, &mut attempts).await {
+            match call.win(&mut tries).await {
                 // The limit can also go missing while the call waits.
                 Err(Error::NotReady { .. }) if clock::now() < call.limits.addition_deadline() => {
                     let read =
@@ -315,51 +333,14 @@ impl Call for AcquirePermit {
                 won => break won,
             }
         };
-        events::attempts(attempts);
-        let guards = won.map_err(|error| call.limits.give_up(attempts, error))?;
+        events::attempts(tries.attempts);
+        let guards = won.map_err(|error| call.limits.give_up(tries.attempts, error))?;
         for guard in &guards {
             call.call_for(&call.semaphore).check_still_valid(guard)?;
         }
         let leases = GuardSet::begin(guards, call.limits.started, metrics);
         let timer = self.semaphores.history.start_hold(&call.semaphore);
         Ok(PermitGuard::new(leases, timer))
-    }
-}
-
-impl AcquirePermit {
-    /// Takes free permits directly, unless others wait for them. Otherwise waits in the lane.
-    async fn win(&self, call: &AcquirePermitCall, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
-        let (leases, is_one_try) = (&self.each.leases, self.each.retry.is_one_try());
-        if !is_one_try && self.each.retry.retry_delay.is_some() {
-            return Box::pin(self.semaphores.pollers.poll(call, attempts)).await;
-        }
-        let mut misses = 0;
-        loop {
-            call.limit(&leases.nodes())?;
-            let mut refusal = None;
-            // A direct attempt would keep the permits of a slow consumer idle.
-            if is_one_try || misses == 0 && !self.semaphores.has_waiters(call) {
-                match call.attempt_unless_queued(attempts).await {
-                    Ok(Some(guards)) => return Ok(guards),
-                    Ok(None) => {}
-                    Err(error) if call.is_out_of_time() || !error.is_transient() => {
-                        return Err(error);
-                    }
-                    Err(error) => refusal = Some(error),
-                }
-            }
-            let caller = self
-                .semaphores
-                .join(call, refusal, misses, dispatcher::spawn);
-            match leases.suspended(caller.wait(attempts)).await?? {
-                Some(guards) => return Ok(guards),
-                // The call was not polled in its turn.
-                None if call.is_out_of_time() => {
-                    return call.without_deadline().take(attempts).await;
-                }
-                None => misses += 1,
-            }
-        }
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::acquire::wait::RetryPacer;
 use crate::clock;
 use crate::error::Error;
 use crate::proto::backoff::Backoff;
 use crate::proto::lease::Ttl;
+use crate::proto::operation::waiting::Pace;
 use crate::proto::time::Instant;
 
 /// The minimum time for the first attempt, from the start of the call, even if the
@@ -26,6 +26,8 @@ pub(crate) struct Limits {
     pub(crate) is_hasty: bool,
     /// Whether the call keeps this key while it waits for others (G15).
     pub(crate) is_of_set: bool,
+    /// Whether the lease begins only together with those of the call's other keys.
+    pub(crate) is_of_group: bool,
 }
 
 /// How long a call that does not wait for other holders waits for its router's vote.
@@ -103,25 +105,18 @@ impl RetryPolicy {
         Some(started + limit)
     }
 
-    /// Returns true if the call waits for notifications, instead of following its own schedule.
-    pub(crate) fn is_event_driven(&self) -> bool {
-        !self.is_one_try() && self.attempts.is_none() && self.retry_delay.is_none()
+    /// Returns a positive number that calls share if their retry delays are within a factor of two.
+    pub(crate) fn delay_class(&self) -> u64 {
+        let nanos = self.retry_delay.map_or(0, |delay| delay.as_nanos());
+        (1 + nanos.bit_width()).into()
     }
 
-    /// Creates the call's pacer. An attempt limit or a retry delay makes the pacer poll, even if
-    /// the key could be watched.
-    pub(crate) fn pacer(&self) -> RetryPacer {
-        // A single attempt waits only for the recall of an idle lease, and watches for that.
-        let is_counted = self.attempts.is_some() && !self.is_one_try();
-        RetryPacer::new(self.retry_delay, is_counted)
-    }
-}
-
-/// Sleeps for `pause` so that other processes can take a key, as the fallback for the FIFO queue.
-/// Skips the pause if it would reach `deadline`.
-pub(crate) async fn yield_key(pause: Duration, deadline: Option<Instant>) {
-    let until = clock::now() + pause;
-    if deadline.is_none_or(|deadline| until < deadline) {
-        clock::sleep_until(until).await;
+    /// Returns how the call waits. An attempt limit or a retry delay makes it poll.
+    pub(crate) fn pace(&self) -> Pace {
+        match (self.retry_delay, self.attempts) {
+            (None, _) if self.is_one_try() => Pace::Watched,
+            (None, None) => Pace::Queued,
+            (delay, _) => Pace::Polled(delay),
+        }
     }
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use crate::cluster::nodes::ViewNodes;
 use crate::node::{Interest, Node};
 use crate::proto::lease::Key;
+use crate::proto::operation::waiting::MAX_FREE_READS;
 use crate::proto::quorum::VoterSet;
 use crate::proto::time::Instant;
 
@@ -26,11 +27,6 @@ use crate::proto::time::Instant;
 /// process used. If hints cannot be read, the interval between pauses doubles instead, up to
 /// `max_local_handoffs` grants times two to this power.
 const MAX_DOUBLINGS: u8 = 6;
-
-/// The maximum number of reads of a key before an attempt at it, if the key changes
-/// hands in other processes. A read costs a server less than a failed attempt. The
-/// count is random because servers notify waiters in a fixed order.
-pub(crate) const MAX_FREE_READS: u32 = 3;
 
 /// The minimum pause in which other processes can make an attempt.
 const MIN_YIELD_DELAY: Duration = Duration::from_micros(200);

@@ -59,13 +59,6 @@ pub(crate) struct Granted {
     pub(crate) fence: Fence,
 }
 
-impl Granted {
-    /// Emits the grant event for a lease that this process already held.
-    pub(crate) fn announce(&self) {
-        events::granted(&self.lease.key, self.fence, self.lease.ttl.get());
-    }
-}
-
 impl From<&Guard> for Fence {
     fn from(guard: &Guard) -> Self {
         guard.fence
@@ -101,9 +94,9 @@ impl Guard {
         }
     }
 
-    /// Sets the number of attempts that the call needed.
+    /// Sets the number of attempts that the call needed. A lease that it has joined or taken over counts as one.
     pub(crate) fn after(mut self, attempts: u32) -> Self {
-        self.attempts = attempts;
+        self.attempts = attempts.max(1);
         self
     }
 
@@ -114,15 +107,21 @@ impl Guard {
         let queues = &self.leases.queues;
         self.lease
             .count_holder(self.fence, streak.unwrap_or_default(), queues);
-        let is_queued = ticket.is_some() || self.lease.has_turn();
-        if let Some(ticket) = ticket {
-            self.lease.hold(ticket);
-        }
+        let is_queued = ticket.map_or_else(|| self.lease.has_turn(), |it| self.lease.hold(it));
         // Readers give up their place in the queue when another process wants the key.
         if !is_queued || self.is_shared() {
             self.leases.add_unqueued(&self.lease);
         }
         self.lease.start_keep_alive();
+    }
+
+    /// Releases a lease that its caller never got. That counts as no release, and keeps no minimum hold time.
+    pub(crate) fn withdraw(mut self) {
+        self.attempts = 0;
+        if !self.is_forked_child() && self.lease.sharing.leave() {
+            self.lease.update(LeaseState::waive_minimum_hold);
+            self.lease.end(Some(Loss::Released), clock::now());
+        }
     }
 
     /// Emits the grant event. The log and the metrics may be slow, so all leases of the call must have begun.
@@ -136,11 +135,10 @@ impl Guard {
 
     /// Keeps the turn while the lease lasts: other callers of this process queue
     /// behind it.
-    pub(crate) fn with_turn(self, turn: Option<Ticket<Lease>>) -> Self {
+    pub(crate) fn keep_turn(&self, turn: Option<Ticket<Lease>>) {
         if let Some(ticket) = turn {
             self.lease.hold(ticket);
         }
-        self
     }
 
     /// Returns the time from `started` to the grant.

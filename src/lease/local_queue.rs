@@ -1,20 +1,17 @@
-//! The in-process FIFO queue of each key, which lets one caller at a time compete for the key.
+//! Lets one caller of this process at a time compete for a key.
 //!
 //! That caller has the *turn*. A turn lasts from the first attempt to the end of the lease, so
-//! other local waiters cost the servers nothing. Dropping the ticket passes the turn on. The next
-//! acquire can then follow the release on the same connections, so a local handoff takes one round
-//! trip.
+//! other local callers cost the servers nothing. They wait in a *successor*, the key's lane
+//! (`acquire/waiting.rs`), which gets the next turn. The next acquire can then follow the release on
+//! the same connections, so a local handoff takes one round trip.
 //!
 //! Other processes never see the key free during such a handoff. Each turn therefore counts the
-//! consecutive grants before it, and its owner lets waiting processes go first: through their FIFO
-//! queue (`acquire/fifo.rs`) or, as a fallback, by pausing (`fairness.rs`).
-//!
-//! A queue also stores the last attempt's error, which callers report if they time out in it.
+//! consecutive grants before it (`fairness.rs`), and its owner lets waiting processes go first.
 //!
 //! # States of a key
 //!
 //! - **Absent**: the key has no queue, and the next caller gets the turn at once.
-//! - **Contending**: a caller has the turn, but no lease yet.
+//! - **Contending**: a caller or the successor has the turn, but no lease yet.
 //! - **Held**: the turn belongs to a granted lease.
 //! - **Idle**: nobody has the turn, and the queue stores a lease for the next caller (PROTOCOL I1).
 //!
@@ -22,9 +19,9 @@
 //!
 //! - A key has at most one current turn. A shard never reuses a turn number, so a stale ticket
 //!   cannot end a later turn.
-//! - An idle key has neither a holder nor waiters.
+//! - An idle key has neither a holder nor a successor.
 //! - An idle lease that leaves the queue is either given to a caller or released.
-//! - After `close`, no caller starts to wait and no lease becomes idle.
+//! - After `close`, no lease becomes idle.
 //!
 //! # Lock order
 //!
@@ -34,22 +31,21 @@
 
 pub(crate) mod queue;
 pub(crate) mod ticket;
-pub(crate) mod wait;
 
+use std::any::Any;
 use std::collections::hash_map::{Entry, HashMap};
+use std::fmt;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::clock;
-use crate::error::Error;
 use crate::lease::fairness::{RecentStreaks, Streak};
 use crate::lease::local_queue::queue::{Blocker, Callers, Queue};
 use crate::lease::local_queue::ticket::{NONE, Ticket};
-use crate::lease::local_queue::wait::QueueWait;
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
 use crate::runtime::identity_hasher::IdentityHasher;
@@ -61,7 +57,7 @@ use crate::telemetry::stats::Counters;
 const SHARDS: usize = 64;
 
 /// A holder of a key that can lose it by expiry.
-pub(crate) trait Expires {
+pub(crate) trait Expires: 'static {
     /// Returns when the lease expires, unless it is extended.
     fn valid_until(&self) -> Instant;
 
@@ -82,6 +78,18 @@ pub(crate) trait Expires {
     fn open(self: &Arc<Self>);
 }
 
+/// The callers that wait for a key. They get every turn that begins while they are registered.
+pub(crate) trait Successor<H: Expires>: Any + fmt::Debug + Send + Sync {
+    /// Gives them a turn. `was_held` tells whether the previous one had a lease.
+    fn take_turn(&self, ticket: Ticket<H>, was_held: bool);
+
+    /// Tells them that the router is closed.
+    fn wake(&self);
+
+    /// Returns their number. Runs under the shard lock.
+    fn waiting(&self) -> usize;
+}
+
 /// The queues of all keys.
 #[derive(Debug)]
 #[repr(align(64))] // Keeps the fields off the cache line of the `Arc`'s count, which every call changes.
@@ -89,7 +97,6 @@ pub(crate) struct LocalQueue<H: Expires> {
     /// A random hash seed, so that whoever chooses the keys cannot force collisions.
     seed: u64,
     shards: Vec<Mutex<Shard<H>>>,
-    /// Whether new waiters are refused.
     is_closed: AtomicBool,
     counters: Arc<Counters>,
 }
@@ -125,31 +132,17 @@ impl QueueId {
     pub(crate) fn short(self) -> u64 {
         self.0[0]
     }
+
+    /// Returns the id of another queue for the same key.
+    pub(crate) fn variant(self, number: u64) -> Self {
+        Self([self.0[0], self.0[1] ^ number])
+    }
 }
 
 impl Hash for QueueId {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.short());
     }
-}
-
-/// The latest information about a key that a caller gained while it was queued.
-#[derive(Clone, Debug)]
-pub(crate) enum QueueHistory {
-    /// This process held the key during the wait.
-    Held,
-    /// An attempt of this process failed, and none has succeeded since.
-    Failed(Arc<Error>),
-    /// An attempt of this process has not been answered yet.
-    Unanswered,
-}
-
-/// The result of joining a key's queue.
-pub(crate) enum Admission<H: Expires> {
-    /// The caller got the turn, or was refused without being queued.
-    Settled(Result<Ticket<H>, Blocker<H>>),
-    /// The caller is queued and must wait.
-    Wait(QueueWait<H>),
 }
 
 impl<H: Expires> LocalQueue<H> {
@@ -187,7 +180,7 @@ impl<H: Expires> LocalQueue<H> {
             Entry::Vacant(vacant) => {
                 let mut ticket = self.ticket(queue_id, &mut shard.turns);
                 ticket.streak = shard.streaks.resume(queue_id.short(), now);
-                vacant.insert(Queue::new(&ticket));
+                vacant.insert(Queue::default()).begin(&ticket);
                 Ok(ticket)
             }
             Entry::Occupied(queue) => {
@@ -197,8 +190,7 @@ impl<H: Expires> LocalQueue<H> {
                 };
                 let mut ticket = self.ticket(queue_id, &mut shard.turns);
                 ticket.idle = Some(idle);
-                queue.ticket = ticket.number;
-                queue.holder = Weak::new();
+                queue.begin(&ticket);
                 Ok(ticket)
             }
         }
@@ -212,7 +204,7 @@ impl<H: Expires> LocalQueue<H> {
             let shard = self.shard(queue_id).lock();
             match shard.queues.get(&queue_id) {
                 None => return false,
-                Some(queue) if queue.waiters().next().is_some() => return true,
+                Some(queue) if queue.waiting() > 0 => return true,
                 Some(queue) => queue.present_holder(),
             }
         };
@@ -230,37 +222,54 @@ impl<H: Expires> LocalQueue<H> {
         let mut shard = self.shard(queue_id).lock();
         self.admit(&mut shard, queue_id, now).map_err(|queue| {
             self.counters.hot.record(key);
-            queue.ahead(queue.ticket)
+            (queue.present_holder()).map_or(Blocker::Contender, Blocker::Holder)
         })
     }
 
-    /// Takes the turn if it is free, and otherwise queues the caller.
-    pub(crate) fn join(
+    /// Calls `join` with the queue's successor, under the shard lock. If there is none, `open` creates it
+    /// from the number of the current turn. Also returns the turn if that was free.
+    pub(crate) fn with_successor<S: Successor<H>, T>(
         self: &Arc<Self>,
-        key: &Key,
-        deadline: Option<Instant>,
+        queue_id: QueueId,
         now: Instant,
-    ) -> Admission<H> {
-        let queue_id = self.queue_id(key);
-        let (receiver, watch, since) = {
-            let mut shard = self.shard(queue_id).lock();
-            match self.admit(&mut shard, queue_id, now) {
-                Ok(ticket) => return Admission::Settled(Ok(ticket)),
-                Err(queue) if self.is_closed.load(Ordering::Acquire) => {
-                    return Admission::Settled(Err(queue.ahead(queue.ticket)));
-                }
-                Err(queue) => queue.push_waiter(),
-            }
-        };
-        self.counters.hot.record(key);
-        Admission::Wait(QueueWait {
-            queues: Arc::clone(self),
-            place: queue_id,
-            receiver,
-            watch,
-            since,
-            deadline,
-        })
+        open: impl FnOnce(u64) -> Arc<S>,
+        join: impl FnOnce(&S) -> T,
+    ) -> (Arc<S>, T, Option<Ticket<H>>) {
+        let mut shard = self.shard(queue_id).lock();
+        let ticket = self.admit(&mut shard, queue_id, now).ok();
+        let queue = shard.queues.entry(queue_id).or_default();
+        queue.is_successors |= ticket.is_some();
+        let successor = queue.successor().unwrap_or_else(|| {
+            let successor = open(queue.ticket);
+            queue.successor = Some(Box::new(Arc::clone(&successor) as _));
+            successor
+        });
+        let joined = join(&successor);
+        (successor, joined, ticket)
+    }
+
+    /// Returns the queue's successor, if it has this type.
+    pub(crate) fn successor<S: Successor<H>>(&self, queue_id: QueueId) -> Option<Arc<S>> {
+        self.shard(queue_id)
+            .lock()
+            .queues
+            .get(&queue_id)?
+            .successor()
+    }
+
+    /// Unregisters `successor` if `is_due`, which runs under the shard lock. Returns that result.
+    pub(crate) fn remove_successor_if(
+        &self,
+        queue_id: QueueId,
+        successor: &dyn Successor<H>,
+        is_due: impl FnOnce() -> bool,
+    ) -> bool {
+        let mut shard = self.shard(queue_id).lock();
+        let is_due = is_due();
+        if let Some(queue) = shard.queues.get_mut(&queue_id).filter(|_| is_due) {
+            (queue.successor).take_if(|it| std::ptr::addr_eq(Arc::as_ptr(it), successor));
+        }
+        is_due
     }
 
     /// Returns the number of local callers that wait for `key`, and whether its lease is idle.
@@ -274,12 +283,16 @@ impl<H: Expires> LocalQueue<H> {
             .unwrap_or_default()
     }
 
-    /// Returns the error of this process's last attempt at `key`, if the process has not held the
-    /// key since and some caller still wants it.
-    pub(crate) fn last_failure(&self, key: &Key) -> Option<Arc<Error>> {
-        let queue_id = self.queue_id(key);
+    /// Returns the lease that has the queue's turn.
+    pub(crate) fn holder(&self, queue_id: QueueId) -> Option<Arc<H>> {
         let shard = self.shard(queue_id).lock();
-        shard.queues.get(&queue_id)?.last_failure().map(Arc::clone)
+        shard.queues.get(&queue_id)?.present_holder()
+    }
+
+    /// Returns true if `turn` is current, and has never had a lease.
+    pub(crate) fn is_without_holder(&self, queue_id: QueueId, turn: u64) -> bool {
+        let shard = self.shard(queue_id).lock();
+        (shard.queues.get(&queue_id)).is_some_and(|it| it.ticket == turn && !it.was_held())
     }
 
     /// Returns the holders of all keys.
@@ -292,46 +305,18 @@ impl<H: Expires> LocalQueue<H> {
         holders
     }
 
-    /// Ends the wait of all current and future waiters.
+    /// Tells all successors that the router is closed.
     pub(crate) fn close(&self) {
-        // `join` reads the flag under the locks taken below: a caller that did not
-        // see it set has queued by then, and is found here.
         self.is_closed.store(true, Ordering::Release);
         for shard in &self.shards {
-            let lines: Vec<_> = {
-                let mut shard = shard.lock();
-                shard
-                    .queues
-                    .values_mut()
-                    .filter_map(Queue::take_waiters)
+            let successors: Vec<_> = {
+                let shard = shard.lock();
+                let queues = shard.queues.values();
+                queues
+                    .filter_map(|it| it.successor.as_deref().cloned())
                     .collect()
             };
-            drop(lines);
-        }
-    }
-
-    /// Returns the blocker of a caller that has been queued since turn `since`.
-    fn ahead(&self, queue_id: QueueId, since: u64) -> Blocker<H> {
-        let shard = self.shard(queue_id).lock();
-        let queue = shard.queues.get(&queue_id);
-        queue.map_or(Blocker::Contender(QueueHistory::Held), |queue| {
-            queue.ahead(since)
-        })
-    }
-
-    /// Returns the key's history for a caller that has been queued since turn `since`.
-    fn history_since(&self, queue_id: QueueId, since: u64) -> QueueHistory {
-        let shard = self.shard(queue_id).lock();
-        let queue = shard.queues.get(&queue_id);
-        queue.map_or(QueueHistory::Held, |queue| queue.met(since))
-    }
-
-    /// Changes the queue of `queue_id`, if turn `number` is still the current one.
-    fn on_turn(&self, queue_id: QueueId, number: u64, change: impl FnOnce(&mut Queue<H>)) {
-        let mut shard = self.shard(queue_id).lock();
-        let queue = shard.queues.get_mut(&queue_id);
-        if let Some(queue) = queue.filter(|queue| queue.ticket == number) {
-            change(queue);
+            successors.iter().for_each(|it| it.wake());
         }
     }
 
@@ -343,42 +328,39 @@ impl<H: Expires> LocalQueue<H> {
             place: queue_id,
             number: *turns,
             streak: Streak::default(),
-            since: NONE,
             idle: None,
-            is_handed: false,
         }
     }
 
-    /// Returns when the holder's lease expires, or the waiter's `deadline` if that comes first.
-    fn next_check(&self, queue_id: QueueId, deadline: Option<Instant>) -> Instant {
+    /// Ends the turn of a holder whose lease has expired (B12), and the `stalled` turn if that has no holder.
+    /// Otherwise a guard that is never dropped, or a call that is not polled, would block the local callers
+    /// forever. Returns when the holder's lease expires.
+    pub(crate) fn end_stalled_turn(
+        self: &Arc<Self>,
+        queue_id: QueueId,
+        stalled: Option<u64>,
+        now: Instant,
+    ) -> Instant {
         let shard = self.shard(queue_id).lock();
-        let holder = shard.queues.get(&queue_id).and_then(Queue::present_holder);
+        let present = shard.queues.get(&queue_id);
+        let present = present.map(|queue| (queue.ticket, queue.present_holder()));
+        // Ending or dropping a lease passes its turn, which locks the shard.
         drop(shard);
-        let lapse = holder.map_or(Instant::MAX, |holder| holder.valid_until());
-        deadline.map_or(lapse, |deadline| deadline.min(lapse))
-    }
-
-    /// Ends the turn of a holder whose lease has expired (B12). Otherwise a guard that is never
-    /// dropped would block the local waiters forever.
-    fn evict_lapsed(self: &Arc<Self>, queue_id: QueueId) {
-        let now = clock::now();
-        let present = {
-            let shard = self.shard(queue_id).lock();
-            shard
-                .queues
-                .get(&queue_id)
-                .map(|queue| (queue.ticket, queue.present_holder()))
-        };
-        // Outside the lock: ending or dropping a lease passes its turn, which locks the shard.
-        if let Some((ticket, Some(holder))) = present
-            && holder.is_over(now)
-        {
-            self.pass_on(queue_id, ticket, Streak::default(), None, now);
+        match present {
+            // A lease that has ended in time passes its turn itself, after its release.
+            Some((_, Some(holder))) if now < holder.valid_until() || !holder.is_over(now) => {
+                return holder.valid_until();
+            }
+            Some((turn, holder)) if holder.is_some() || stalled == Some(turn) => {
+                self.pass_on(queue_id, turn, Streak::default(), None, now);
+            }
+            _ => {}
         }
+        Instant::MAX
     }
 
-    /// Ends turn `number` at `now`, if it is still current, and gives the next turn to the first
-    /// waiter that has not given up. The `idle` lease goes to the next turn, whenever that begins.
+    /// Ends turn `number` at `now`, if it is still current, and gives the next turn to the successor.
+    /// The `idle` lease goes to the next turn, whenever that begins.
     fn pass_on(
         self: &Arc<Self>,
         queue_id: QueueId,
@@ -388,56 +370,43 @@ impl<H: Expires> LocalQueue<H> {
         now: Instant,
     ) {
         debug_assert_ne!(number, NONE, "a turn is passed on only once");
-        let mut ended = number;
-        loop {
-            let mut shard = self.shard(queue_id).lock();
-            // Read under the lock, or a lease could become idle after a shutdown's `end_all_idle`
-            // has visited this shard, and miss its release.
-            let is_closed = self.is_closed.load(Ordering::Acquire);
-            if let Some(recalled) = idle.take_if(|idle| is_closed || !idle.may_be_idle()) {
-                drop(shard);
-                // I4: release before passing the turn, or the next attempt would find the key busy.
+        let mut shard = self.shard(queue_id).lock();
+        // Read under the lock, or a lease could become idle after a shutdown's `end_all_idle` has
+        // visited this shard, and miss its release.
+        let is_closed = self.is_closed.load(Ordering::Acquire);
+        if let Some(recalled) = idle.take_if(|idle| is_closed || !idle.may_be_idle()) {
+            // I4: release before passing the turn, or the next attempt would find the key busy.
+            MutexGuard::unlocked(&mut shard, || {
+                let recalled = recalled;
                 recalled.end_idle();
-                continue;
-            }
-            let Shard {
-                queues,
-                turns,
-                streaks,
-            } = &mut *shard;
-            let mut entry = match queues.entry(queue_id) {
-                Entry::Occupied(entry) if entry.get().ticket == ended => entry,
-                // The turn has already ended, for example because a waiter saw the lease expire.
-                _ => break,
-            };
-            let queue = entry.get_mut();
-            let Some(next) = queue.next_waiter() else {
-                if idle.is_some() {
-                    queue.keep_idle(idle);
-                } else {
-                    entry.remove();
-                    shrink_if_sparse(queues);
-                    streaks.keep(queue_id.short(), streak, now);
-                }
-                return;
-            };
-            let mut ticket = self.ticket(queue_id, turns);
-            ticket.streak = streak;
-            ticket.is_handed = idle.is_some();
-            queue.hand_over(idle.take());
-            queue.ticket = ticket.number;
-            queue.holder = Weak::new();
-            drop(shard);
-            match next.send(ticket) {
-                Ok(()) => return,
-                Err(mut refused) => {
-                    // The waiter has given up. Disarm its ticket and loop, because the ticket's
-                    // destructor would recurse once per canceled waiter.
-                    idle = refused.take_idle();
-                    ended = std::mem::replace(&mut refused.number, NONE);
-                }
-            }
+            });
         }
+        let Shard {
+            queues,
+            turns,
+            streaks,
+        } = &mut *shard;
+        // The turn may have ended already, for example because a waiter saw the lease expire.
+        if let Entry::Occupied(mut entry) = queues.entry(queue_id)
+            && entry.get().ticket == number
+        {
+            let queue = entry.get_mut();
+            if let Some(successor) = queue.successor.as_deref().cloned() {
+                let mut ticket = self.ticket(queue_id, turns);
+                (ticket.streak, ticket.idle) = (streak, idle);
+                let was_held = queue.begin(&ticket);
+                drop(shard);
+                successor.take_turn(ticket, was_held);
+            } else if idle.is_some() {
+                queue.idle = idle;
+            } else {
+                entry.remove();
+                shrink_if_sparse(queues);
+                streaks.keep(queue_id.short(), streak, now);
+            }
+            return;
+        }
+        drop(shard);
         // A stale turn cannot store its lease, which would block the key until it expires.
         if let Some(idle) = idle {
             idle.end_idle();
@@ -469,7 +438,7 @@ impl<H: Expires> LocalQueue<H> {
         let holder = queue.holder.upgrade();
         match &holder {
             Some(holder) => drop(holder.recall()),
-            None => queue.recall(),
+            None => queue.is_recalled = true,
         }
         // Unlock first: dropping a lease's last handle passes its turn, which locks the shard.
         drop(shard);
@@ -506,11 +475,8 @@ impl<H: Expires> LocalQueue<H> {
             let is_idle = |queue: &mut Queue<H>| queue.idle.is_some();
             let ended: Vec<_> = {
                 let mut shard = shard.lock();
-                let handed = shard.queues.values_mut().filter_map(Queue::take_handed);
-                let handed: Vec<_> = handed.collect();
                 let ended = shard.queues.extract_if(|_, queue| is_idle(queue));
-                let ended = ended.filter_map(|(_, queue)| queue.idle);
-                ended.chain(handed).collect()
+                ended.filter_map(|(_, queue)| queue.idle).collect()
             };
             ended.iter().for_each(H::end_idle);
         }

@@ -265,18 +265,21 @@ impl Lease {
         }
     }
 
-    /// Keeps the turn in the local queue until the lease ends.
-    pub(crate) fn hold(self: &Arc<Self>, ticket: Ticket<Self>) {
-        let mut turn = ticket.hold(self);
+    /// Keeps the turn in the local queue until the lease ends. Returns false if the turn is over.
+    pub(crate) fn hold(self: &Arc<Self>, ticket: Ticket<Self>) -> bool {
+        let Some(mut turn) = ticket.hold(self) else {
+            return false;
+        };
         let mut state = self.state.lock();
         turn.count_grant(state.lease_state.rtt());
         if let (true, Phase::Held(held)) = (state.lease_state.is_held(), &mut state.phase) {
             held.turn = Some(turn);
-            return;
+            return true;
         }
         drop(state);
         // The lease ended before its caller was scheduled.
         self.pass(Some(turn), clock::now());
+        true
     }
 
     /// Returns true if the lease is the holder in its key's local queue.

@@ -9,21 +9,11 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::proto::lease::Key;
+pub use crate::proto::node::wait_queue::WatchEvent;
 use crate::runtime::shrink::shrink_if_sparse;
 
 /// The maximum number of watched keys per node. Waiters for further keys poll.
 const MAX_WATCHED: usize = 65_536;
-
-/// The event that resolves a [`Watch`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WatchEvent {
-    /// No client held the key at the first read.
-    Free,
-    /// The key was deleted, has expired or was changed since the first read.
-    Changed,
-    /// The watch failed: the node can no longer observe the key.
-    Lost,
-}
 
 /// Whether others wait for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

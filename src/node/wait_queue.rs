@@ -4,48 +4,16 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::clock;
 use crate::proto::lease::{Holder, Key, Token, stamped};
+pub use crate::proto::node::wait_queue::{Join, QueueStatus};
 use crate::proto::node::wait_queue::{Position, WaiterId, WaiterProfile};
 use crate::runtime::shrink::shrink_if_sparse;
 
 /// The most waiters that one router queues at one node. Further ones wait in no order.
 const MAX_QUEUED: usize = 65_536;
-
-/// What a waiter knows about its place in a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum QueueStatus {
-    /// The node has not answered yet.
-    Pending,
-    /// The waiter is the head, and competes for the key.
-    Head,
-    /// Other waiters are ahead.
-    Behind(Position),
-    /// The queue is not in use: [`Join::IfNotEmpty`] found it empty, or a process that cannot
-    /// queue waits for the key (U6).
-    Unused,
-    /// The node cannot keep the queue at the moment.
-    Unavailable,
-}
-
-/// Whether a waiter may start a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Join {
-    /// The waiter has found the key busy.
-    Always,
-    /// The waiter has made no attempt yet, and only wants to let others go first.
-    IfNotEmpty,
-    /// The waiter replaces one of its own process that had this ticket.
-    At(u64),
-}
-
-impl Join {
-    /// The waiter replaces one whose turn it was, and so goes first.
-    pub(crate) const AT_FRONT: Self = Self::At(0);
-}
 
 /// A new waiter, and the updates of its status.
 pub type Registered = (WaiterId, watch::Receiver<QueueStatus>);
@@ -83,9 +51,6 @@ pub trait WaitQueues: Send + Sync {
         None
     }
 }
-
-/// Keeps the place of a call that has given up for the next caller of its process (U2).
-pub(crate) type SavedEntry = Mutex<Option<QueueEntry>>;
 
 /// A place in the queue of a key. Dropping it leaves the queue.
 pub(crate) struct QueueEntry {
@@ -141,10 +106,15 @@ impl QueueEntry {
         *self.status.borrow()
     }
 
-    /// Waits until the status differs from `known`, and returns it.
-    pub(crate) async fn changed_from(&mut self, known: QueueStatus) -> QueueStatus {
-        let status = self.status.wait_for(|status| *status != known).await;
-        status.map_or(QueueStatus::Unavailable, |status| *status)
+    /// Waits for the next answer or promotion.
+    pub(crate) async fn changed(&mut self) -> QueueStatus {
+        while self.status.changed().await.is_ok() {
+            match *self.status.borrow_and_update() {
+                QueueStatus::Pending => {}
+                status => return status,
+            }
+        }
+        QueueStatus::Unavailable
     }
 }
 
@@ -232,12 +202,6 @@ impl Waiters {
     #[cfg(feature = "redis")]
     pub(crate) fn is_empty(&self) -> bool {
         self.waiters.is_empty()
-    }
-
-    #[cfg(feature = "redis")]
-    pub(crate) fn is_behind(&self, id: WaiterId) -> bool {
-        let waiter = self.waiters.get(&id);
-        waiter.is_some_and(|waiter| matches!(*waiter.status.borrow(), QueueStatus::Behind(_)))
     }
 
     pub(crate) fn ticket(&self, id: WaiterId, join: Join) -> Option<u64> {

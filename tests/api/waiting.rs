@@ -3,6 +3,7 @@
 mod calls;
 mod described;
 mod fifo;
+mod lanes;
 mod permit_order;
 mod permit_promise;
 mod recovery;

@@ -172,7 +172,7 @@ fn the_script_matches_the_reference() {
 fn faulty_scripts_are_detected() {
     let server = RedisServer::start();
     for (correct, faulty) in [
-        ("ticket or tail", "tail"),
+        ("ticket or (head", "(head"),
         (" and not are_readers", ""),
         (") > 0", ") >= 0"),
         ("ARGV[1] == 'follow'", "false"),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringlock_proto::node::wait_queue::{PermitDemand, Position, WaiterId, WaiterProfile};
 use ringlock_proto::operation::passing::{Claim, DEFAULT_WAIT, Drain, WITHDRAWN};
-use ringlock_proto::operation::waiting::{CallTimes, WaitPolicy};
+use ringlock_proto::operation::waiting::behind::{CallTimes, WaitPolicy};
 use ringlock_proto::time::Instant;
 use stateright::{Checker, Model, Property};
 

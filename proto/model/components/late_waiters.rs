@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringlock_proto::node::wait_queue::{Position, WaitQueue, WaiterId, WaiterProfile};
-use ringlock_proto::operation::waiting::{CallTimes, WaitPolicy, WaitStep};
+use ringlock_proto::operation::waiting::behind::{CallTimes, WaitPolicy, WaitStep};
 use ringlock_proto::time::Instant;
 use stateright::{Checker, Model, Property};
 

@@ -394,6 +394,13 @@ impl<V: ViewHandle + Clone> LeaseState<V> {
         self.ended.get_or_insert(Loss::Released);
     }
 
+    /// Drops the minimum hold time of a grant that its caller never got. No work has run under it.
+    pub fn waive_minimum_hold(&mut self) {
+        if let Some(reserve) = &mut self.terms.reserve {
+            reserve.at_least = Duration::ZERO;
+        }
+    }
+
     /// Moves the lease to `newest`, if that is a newer view, and returns the parameters for an
     /// extend by `ttl` from `t0`. Returns `None` if the lease is not granted.
     pub fn extend(

@@ -22,7 +22,7 @@ const MAX_RTT: Duration = Duration::from_millis(500);
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The round trips in which a new head is woken, fails once, reads the key and acquires it.
-const HEAD_ROUND_TRIPS: u32 = 4;
+pub(crate) const HEAD_ROUND_TRIPS: u32 = 4;
 
 /// A call may race the head for this long before its deadline, or for half of a shorter wait.
 pub(crate) const MAX_RACE_TIME: Duration = Duration::from_secs(1);
@@ -126,6 +126,59 @@ impl Position {
     pub fn has_advanced_from(self, earlier: Self) -> bool {
         self.head != earlier.head && self.ahead < earlier.ahead
     }
+}
+
+/// What a waiter knows about its place in a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueStatus {
+    /// The node has not answered yet.
+    Pending,
+    /// The waiter is the head, and competes for the key.
+    Head,
+    /// Other waiters are ahead.
+    Behind(Position),
+    /// The queue is not in use: [`Join::IfNotEmpty`] found it empty, or a process that cannot
+    /// queue waits for the key (U6).
+    Unused,
+    /// The node cannot keep the queue at the moment.
+    Unavailable,
+}
+
+impl QueueStatus {
+    /// Returns the position of a waiter that is behind others.
+    pub fn position(self) -> Option<Position> {
+        match self {
+            Self::Behind(position) => Some(position),
+            _ => None,
+        }
+    }
+}
+
+/// Whether a waiter may start a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Join {
+    /// The waiter has found the key busy.
+    Always,
+    /// The waiter has made no attempt yet, and only wants to let others go first.
+    IfNotEmpty,
+    /// The waiter replaces one of its own process that had this ticket.
+    At(u64),
+}
+
+impl Join {
+    /// The waiter replaces one whose turn it was, and so goes first.
+    pub const AT_FRONT: Self = Self::At(0);
+}
+
+/// The event that ends the watch of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchEvent {
+    /// No client held the key at the first read.
+    Free,
+    /// The key was deleted, has expired or was changed since the first read.
+    Changed,
+    /// The watch failed: the node can no longer observe the key.
+    Lost,
 }
 
 /// The waiters of one key, sorted by ticket and then by id.

@@ -72,7 +72,7 @@ impl Holds {
 }
 
 /// What a router knows while it lets the permits drain for a larger call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Drain {
     /// When it first saw that call's current place at the head.
     pub since: Instant,

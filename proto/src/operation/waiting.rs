@@ -1,255 +1,563 @@
-//! What a waiter does while others are ahead of it in a key's queue (U4, U5, U9). No safety rule
-//! depends on it.
+//! Decides when a process that waits for a busy key makes its next attempt (U1 to U10).
+//!
+//! A [`Waiter`] takes events, through its `on_` methods, and returns [`Action`]s from
+//! [`Waiter::step`]. It decides when to attempt, never who gets the key, so no safety rule depends
+//! on it.
+//!
+//! # States
+//!
+//! - **Due**: an attempt is due or in flight. A refusal leads to one of the other states.
+//! - **Asking**: the waiter has asked for its position in the key's queue, and awaits the answer.
+//! - **Behind**: other waiters are ahead. [`behind`] decides what to do about a stalled one.
+//! - **Watching**: the waiter is the head or has no position, and awaits a release of the key.
+//! - **Sleeping**: it polls, backs off, or leaves the key to others for a moment.
+//!
+//! Every state but the first has a timer, so a lost notification or answer only costs time.
 
+pub mod behind;
+mod pacing;
+
+use std::collections::VecDeque;
+use std::mem::{replace, take};
 use std::time::Duration;
 
+use self::behind::{CallTimes, WaitPolicy, WaitStep};
+use self::pacing::Pacer;
+pub use self::pacing::{MAX_FREE_READS, Obstacle};
 use crate::node::wait_queue::{
-    HEAD_TIMEOUT, MAX_RACE_TIME, Position, WaiterId, WaiterProfile, head_timeout,
+    HEAD_ROUND_TRIPS, HEAD_TIMEOUT, Join, PermitDemand, Position, QueueStatus, WaiterId,
+    WaiterProfile, WatchEvent, head_timeout,
 };
-use crate::operation::passing::{DEFAULT_WAIT, Drain};
+use crate::operation::passing::{Claim, Drain};
 use crate::time::Instant;
 
-/// The pause between two checks on the head, per waiter in between. It keeps the reads of a long
-/// queue from growing with its length.
-const HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How soon a waiter that could not queue tries again. Others may have formed a queue by then,
+/// whose head would always be faster.
+const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest pause between two checks on the head.
-const MAX_HEAD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A new head waits for a release for this many average turns, before it attempts without one.
+const TURNS_TO_WATCH: u32 = 4;
 
-/// Returns how long granted permits are kept for a caller that is not polled, after it has missed this
-/// many grants (U8). The time grows, so that a caller on a busy runtime is served too.
-pub fn collection_time(misses: u32) -> Duration {
-    (2 * HEAD_TIMEOUT).saturating_mul(4_u32.saturating_pow(misses))
+/// Returns how long a grant is kept for a caller that is not polled (U2). A caller that has been `late`
+/// before gets more time, so that one in a slow loop or on a busy runtime is served too.
+pub fn collection_time(late: Duration) -> Duration {
+    late.saturating_mul(4).max(2 * HEAD_TIMEOUT)
 }
 
-/// The time limits of the call for which a waiter waits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct CallTimes {
-    /// When the call began.
-    pub started: Instant,
-    /// When it gives up.
-    pub deadline: Option<Instant>,
-    /// How long a node may take to answer its attempt.
-    pub node_timeout: Duration,
-}
-
-impl CallTimes {
-    fn wait(self) -> Duration {
-        let deadline = self.deadline.unwrap_or(Instant::MAX);
-        deadline.saturating_since(self.started)
-    }
-}
-
-/// The next action of a waiter that is not the head.
+/// How a call waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WaitStep {
-    /// Wait for an event, or until this time.
-    WaitUntil(Instant),
-    /// The same, but attempt as soon as the key is released.
-    RaceUntil(Instant),
-    /// Attempt out of turn.
+pub enum Pace {
+    /// It takes a place in the key's queue, and watches the key.
+    Queued,
+    /// It only watches the key, as a single attempt does after it has recalled an idle lease (I4).
+    Watched,
+    /// It sleeps for random times: up to this delay if the caller has set one.
+    Polled(Option<Duration>),
+}
+
+/// What a waiter watches. It has at most one watch of each kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Watch {
+    /// The nodes that refused the last attempt. The lease that they named is then recalled (I4).
+    Refusers,
+    /// All nodes, until enough keys are free for this waiter.
+    Release,
+    /// All nodes, until enough keys are free for the head of the queue.
+    Head,
+    /// All permits, until enough of them have been free or released, each at least once (U10).
+    Turnover,
+}
+
+impl Watch {
+    /// Every kind, in the order of their numbers.
+    pub const ALL: [Self; 4] = [Self::Refusers, Self::Release, Self::Head, Self::Turnover];
+}
+
+/// What the driver of a waiter must do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Attempt, and report a grant or a refusal.
     Attempt,
-    /// Read the position again.
-    Refresh,
-    /// Remove this waiter from the queue, and read the position again.
+    /// Join the queue, or read the position again, and report the answer.
+    Join(Join),
+    /// Take a place with the current profile instead of the present one, and report the answer.
+    Replace(Option<Join>),
+    /// Leave the queue.
+    Leave,
+    /// Remove this other waiter from the queue.
     Evict(WaiterId),
+    /// Watch for this many free keys, and report the event: [`WatchEvent::Lost`] if that fails.
+    Watch(Watch, u16),
+    /// End this watch.
+    Unwatch(Watch),
+    /// Write waiter hints and recall idle leases, so that holders learn of a waiter that polls (O10).
+    Announce,
+    /// Report the next event, or step again at this time.
+    WakeAt(Instant),
 }
 
-/// The decisions of one waiter.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct WaitPolicy {
-    own: WaiterProfile,
-    call: CallTimes,
-    /// The call makes no attempt out of turn before this time.
-    yields_until: Instant,
-    retry_interval: Duration,
-    retry_at: Instant,
-    /// Whether the attempt before the deadline is still to come.
-    has_last_attempt: bool,
-    /// The last known position, unless the waiter is the head.
-    position: Option<Position>,
-    /// Whether the queue advanced between the last two positions.
-    has_advanced: bool,
-    /// When the head has had enough time to take the free key.
-    overdue_at: Option<Instant>,
-    drain: Option<Drain>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Due,
+    Asking { until: Instant, then: Then },
+    Behind(Behind),
+    Watching { until: Instant, not_before: Instant },
+    Sleeping { until: Instant },
 }
 
-impl WaitPolicy {
-    /// Creates the policy of a waiter that has no position yet.
-    pub fn new(own: WaiterProfile, call: CallTimes) -> Self {
+/// What follows a question for the position, unless other waiters are ahead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Then {
+    Attempt,
+    /// An attempt, after this pause if there is no queue (U3).
+    Yield(Duration),
+    Compete,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Behind {
+    position: Position,
+    since: Instant,
+    /// When to start [`Watch::Head`], unless that has been done.
+    checks_head_at: Option<Instant>,
+    /// What that watch has reported, if it only remains to read the key once more.
+    seen: WatchEvent,
+    /// Whether [`Watch::Release`] has been started.
+    has_raced: bool,
+}
+
+/// One process that waits for one key or semaphore.
+#[derive(Clone, Debug)]
+pub struct Waiter {
+    pace: Pace,
+    state: State,
+    actions: VecDeque<Action>,
+    is_watching: [bool; Watch::ALL.len()],
+    policy: WaitPolicy,
+    pacer: Pacer,
+    /// Whether the last answer gave the waiter a place.
+    is_ordered: bool,
+    /// Whether it has been behind since its last attempt.
+    has_waited: bool,
+    /// Whether it has become the head since its last refusal.
+    is_new_head: bool,
+    /// Whether its attempt races the head, which is then not to blame for losing.
+    is_racing: bool,
+    sets_intent: bool,
+    claim: Claim,
+    /// When the last [`Watch::Turnover`] began.
+    turnover_since: Instant,
+    /// Whether enough permits have changed hands since then.
+    has_seen_turnover: bool,
+}
+
+impl Waiter {
+    /// Creates a waiter whose attempt is due. `seed` determines its random pauses.
+    pub fn new(pace: Pace, profile: WaiterProfile, call: CallTimes, seed: u64) -> Self {
         Self {
-            own,
-            call,
-            ..Self::default()
+            pace,
+            state: State::Due,
+            actions: VecDeque::new(),
+            is_watching: Default::default(),
+            policy: WaitPolicy::new(profile, call),
+            pacer: Pacer::new(seed),
+            is_ordered: false,
+            has_waited: false,
+            is_new_head: false,
+            is_racing: false,
+            sets_intent: false,
+            claim: Claim::default(),
+            turnover_since: Instant::default(),
+            has_seen_turnover: false,
         }
     }
 
-    /// Returns the last known position, unless the waiter is the head.
+    /// Returns what other waiters must know about this one.
+    pub fn profile(&self) -> WaiterProfile {
+        let mut profile = self.policy.own;
+        if let Some(demand) = &mut profile.permits {
+            demand.claim = (demand.weight > 1).then_some(self.claim.time);
+        }
+        profile
+    }
+
+    /// Returns the last known position, unless the waiter is the head or has no place.
     pub fn position(&self) -> Option<Position> {
-        self.position
+        self.policy.position()
     }
 
-    /// Lets others go first (U3). Returns until when to wait for a position, or `None` if the call's
-    /// whole wait is too short to queue.
-    pub fn start_yielding(&mut self, now: Instant) -> Option<Instant> {
-        if self.last_attempt_at() <= self.call.started + self.own.rtt {
-            return None;
+    /// Returns true if the last answer gave the waiter a place in a queue.
+    pub fn is_ordered(&self) -> bool {
+        self.is_ordered
+    }
+
+    /// Returns true if the waiter follows its caller's own schedule, so that no event brings an attempt forward.
+    pub fn polls(&self) -> bool {
+        matches!(self.pace, Pace::Polled(_))
+    }
+
+    /// Returns true if the waiter is a writer that has met readers, and so keeps new ones out (W2).
+    pub fn sets_intent(&self) -> bool {
+        self.sets_intent
+    }
+
+    /// Records that the waiter now acts for a call with these times.
+    pub fn on_call(&mut self, call: CallTimes, now: Instant) {
+        self.policy.set_call(call, now);
+    }
+
+    /// Records that the next caller has taken over from one that has given up. It inherits the place (U2).
+    pub fn on_next_caller(&mut self, pace: Pace, is_reader: bool) {
+        (self.pace, self.policy.own.is_reader) = (pace, is_reader);
+        self.pacer.reset();
+        self.policy.on_next_caller();
+        if pace != Pace::Queued {
+            self.leave();
         }
-        // In a backlog, every call gets its turn just before its deadline. If those calls did not
-        // yield, their process would keep the key.
-        if let Some(deadline) = self.call.deadline {
-            self.yields_until = now + deadline.saturating_since(now) / 2;
-        }
-        Some(self.last_attempt_at().min(now + self.call.node_timeout))
-    }
-
-    /// Starts a wait between two attempts.
-    pub fn start_waiting(&mut self, now: Instant, retry_interval: Duration) {
-        (self.retry_interval, self.retry_at) = (retry_interval, now + retry_interval);
-        self.overdue_at = None;
-        self.has_last_attempt = now < self.last_attempt_at();
-    }
-
-    /// Makes a waiter that stands for several calls act for another one of them.
-    pub fn set_call(&mut self, call: CallTimes, now: Instant) {
-        if std::mem::replace(&mut self.call, call) != call {
-            self.has_last_attempt = now < self.last_attempt_at();
-        }
-    }
-
-    /// Returns until when to wait for a position that was requested at `now`.
-    pub fn answer_by(&self, now: Instant) -> Instant {
-        let limit = now + head_timeout(self.own);
-        match self.last_attempt_at() {
-            last_attempt if now < last_attempt => limit.min(last_attempt),
-            _ => limit,
+        if pace != Pace::Queued || !matches!(self.state, State::Asking { .. } | State::Behind(_)) {
+            self.enter(State::Due);
         }
     }
 
-    /// Records the node's answer. `None` means that no waiter is known to be ahead.
-    pub fn on_position(&mut self, position: Option<Position>) {
-        if position == self.position {
+    /// Records how many permits the first caller needs, and how many exist. The waiter keeps its place,
+    /// and its claim as long as the weight is the same.
+    pub fn on_demand(&mut self, weight: u16, limit: u16, now: Instant) {
+        if self.policy.own.weight() != weight {
+            self.claim = Claim::default();
+        }
+        let demand = Some(PermitDemand {
+            weight,
+            limit,
+            claim: None,
+        });
+        if replace(&mut self.policy.own.permits, demand) != demand {
+            self.forget_turnover();
+            if self.is_ordered || matches!(self.state, State::Asking { .. }) {
+                self.ask(Action::Replace(None), Then::Attempt, now);
+            } else {
+                self.enter(State::Due);
+            }
+        }
+    }
+
+    /// Makes a caller of permits take its place in the queue before its next attempt (U8).
+    pub fn queue(&mut self, join: Join, now: Instant) {
+        self.ask(Action::Join(join), Then::Attempt, now);
+    }
+
+    /// Lets other processes go first, because this one has just held the key (U3): in their queue if
+    /// it `may_exist`, and otherwise for `pause`.
+    pub fn give_way(&mut self, may_exist: bool, pause: Duration, now: Instant) {
+        if may_exist && let Some(until) = self.policy.start_yielding(now) {
+            let then = Then::Yield(pause);
+            self.enter(State::Asking { until, then });
+            self.actions.push_back(Action::Join(Join::IfNotEmpty));
+        } else {
+            self.proceed(Then::Yield(pause), now);
+        }
+    }
+
+    /// Records a refused attempt, which took `rtt`.
+    pub fn on_refused(&mut self, obstacle: Obstacle, rtt: Duration, now: Instant) {
+        (self.pacer.obstacle, self.policy.own.rtt) = (obstacle, rtt);
+        self.is_racing = false;
+        let (own, is_new_head) = (self.profile(), take(&mut self.is_new_head));
+        // W2: new readers could starve a writer until it has set its intent. A single attempt does
+        // not wait for readers.
+        let is_writer = !own.is_reader && self.pace != Pace::Watched;
+        if obstacle.are_readers && is_writer && !replace(&mut self.sets_intent, true) {
             return;
         }
-        let before = std::mem::replace(&mut self.position, position);
-        self.has_advanced = position
-            .zip(before)
-            .is_some_and(|(new, old)| new.has_advanced_from(old));
-        if position.map(|it| it.head) != before.map(|it| it.head) {
-            (self.overdue_at, self.drain) = (None, None);
+        if self.pace != Pace::Queued || !obstacle.is_contention {
+            return self.compete(now);
         }
-    }
-
-    /// Records that the head could take the key. It may be held again by the time of the eviction,
-    /// which proves nothing about the head: a caller outside the queue may have taken it.
-    pub fn on_free_for_head(&mut self, now: Instant, was_in_use: bool) {
-        let mut delay = head_timeout(self.head());
-        if let Some(position) = self.position.filter(|_| was_in_use) {
-            // The queue is probably moving.
-            let between = u32::try_from(position.ahead.saturating_sub(1)).unwrap_or(u32::MAX);
-            delay += (HEAD_CHECK_INTERVAL * between).min(MAX_HEAD_CHECK_INTERVAL);
-        }
-        self.overdue_at.get_or_insert(now + delay);
-    }
-
-    /// Records that the waiter lets the permits drain for the head, which is a larger call.
-    pub fn on_larger_head(&mut self, drain: Drain) {
-        self.drain = Some(drain);
-    }
-
-    /// Returns true if the waiter competes as if it were the head, because the head is a larger call
-    /// that has to wait for a longer holder anyway (U9).
-    pub fn may_pass(&self, now: Instant) -> bool {
-        now >= self.passes_from()
-    }
-
-    fn passes_from(&self) -> Instant {
-        self.drain.map_or(Instant::MAX, |drain| {
-            let drained_at = drain.ends_at(self.head(), self.call.wait());
-            drained_at.min(self.out_of_turn_at())
-        })
-    }
-
-    /// Returns when the call attempts out of turn because it is about to time out.
-    fn out_of_turn_at(&self) -> Instant {
-        let drain = self.drain.filter(|_| self.call.wait() <= DEFAULT_WAIT);
-        let protected = drain.map(|it| it.protects_until(self.head()));
-        self.last_attempt_at().max(protected.unwrap_or_default())
-    }
-
-    /// Records that the waiter races the head. It may do so again once the queue has advanced.
-    pub fn on_race(&mut self) {
-        self.has_advanced = false;
-    }
-
-    /// Returns true if an attempt out of turn could take permits that the head is collecting.
-    pub fn is_behind_larger_call(&self) -> bool {
-        self.head().weight() > self.own.weight()
-    }
-
-    /// Returns what to do at `now`.
-    pub fn step(&mut self, now: Instant) -> WaitStep {
-        let evict_at = self.overdue_at.unwrap_or(Instant::MAX);
-        let last_attempt = if self.has_last_attempt {
-            self.out_of_turn_at()
+        if own.permits.is_none() {
+            // The waiter competes until it hears otherwise, so a slow queue delays nobody.
+            if !is_new_head {
+                self.actions.push_back(Action::Join(Join::Always));
+            }
+            self.compete(now);
+        } else if take(&mut self.has_seen_turnover)
+            && self.claim.on_passed(self.turnover_since, now, own)
+        {
+            self.ask(Action::Replace(Some(Join::AT_FRONT)), Then::Attempt, now);
         } else {
-            Instant::MAX
+            // Watching a semaphore takes many reads, which only its head needs.
+            self.ask(Action::Join(Join::Always), Then::Compete, now);
+        }
+    }
+
+    /// Leaves the queue. After a grant out of turn, also evicts the head that did not take the key
+    /// (U5): calls that are shorter than [`head_timeout`] would otherwise never remove a dead one.
+    pub fn on_granted(&mut self, rtt: Duration) {
+        // A larger call keeps its place, because it can be passed there.
+        let is_to_blame = !take(&mut self.is_racing) && !self.policy.is_behind_larger_call();
+        if let Some(position) = self.position().filter(|_| is_to_blame) {
+            self.actions.push_back(Action::Evict(position.head));
+        }
+        self.leave();
+        self.forget_turnover();
+        self.pacer.reset();
+        (self.claim, self.policy.own.rtt) = (Claim::default(), rtt);
+    }
+
+    /// Records a newer view. It calls for an attempt (U5), and costs the waiter nothing unless its key
+    /// `has_moved` to other nodes.
+    pub fn on_view(&mut self, has_moved: bool) {
+        if has_moved {
+            self.forget_turnover();
+        }
+        self.enter(State::Due);
+    }
+
+    /// Records the answer to a join, or a promotion. `drain` tells how to wait for a larger call (U9).
+    pub fn on_status(
+        &mut self,
+        status: QueueStatus,
+        drain: impl FnOnce(WaiterId) -> Drain,
+        now: Instant,
+    ) {
+        let position = status.position();
+        self.is_ordered = position.is_some() || status == QueueStatus::Head;
+        self.policy.on_position(position);
+        if let Some(position) = position.filter(|_| self.policy.is_behind_larger_call()) {
+            self.policy.on_larger_head(drain(position.head));
+        }
+        // U7: a writer must renew its intent, and a reader at the head may be blocked by the intent
+        // of a writer behind it.
+        let competes = self.policy.may_pass(now) || self.pacer.obstacle.are_readers;
+        match (self.state, position.filter(|_| !competes)) {
+            (State::Due, _) => {}
+            (_, Some(position)) => self.fall_behind(position, now),
+            (State::Behind(behind), None) if status == QueueStatus::Head => {
+                self.take_the_lead(behind, now);
+            }
+            (State::Behind(_), None) => self.enter(State::Due),
+            (State::Asking { then, .. }, None) => {
+                self.proceed(then, now);
+                self.rejoin_soon(status, now);
+            }
+            (State::Watching { .. } | State::Sleeping { .. }, None) => {
+                self.rejoin_soon(status, now);
+            }
+        }
+    }
+
+    /// Records the `event` that has ended a watch.
+    pub fn on_watch(&mut self, watch: Watch, event: WatchEvent, now: Instant) {
+        if !take(&mut self.is_watching[watch as usize]) {
+            return;
+        }
+        let is_lost = event == WatchEvent::Lost;
+        self.has_seen_turnover |= watch == Watch::Turnover && !is_lost;
+        match (watch, &mut self.state) {
+            (Watch::Refusers, State::Watching { .. }) if is_lost => self.poll(now),
+            (Watch::Turnover, State::Watching { .. }) if is_lost => {
+                let until = now + self.pacer.polling_pause(None);
+                self.enter(State::Sleeping { until });
+            }
+            (Watch::Refusers | Watch::Turnover, &mut State::Watching { until, not_before }) => {
+                if self.pacer.must_read_again(event) {
+                    self.watch(watch);
+                } else {
+                    let until = until.min(not_before);
+                    self.enter(State::Sleeping { until });
+                }
+            }
+            (Watch::Turnover, State::Asking { then, .. }) if !is_lost => *then = Then::Attempt,
+            (Watch::Release, State::Watching { .. }) => self.enter(State::Due),
+            (Watch::Release, State::Behind(_)) if event == WatchEvent::Changed => {
+                self.policy.on_race();
+                self.is_racing = true;
+                self.enter(State::Due);
+            }
+            (Watch::Head, State::Behind(behind)) => match replace(&mut behind.seen, event) {
+                // The head has probably taken the key by now.
+                _ if event == WatchEvent::Changed => self.watch(watch),
+                _ if is_lost && self.policy.is_behind_larger_call() => {}
+                before => (self.policy).on_free_for_head(now, before == WatchEvent::Changed),
+            },
+            _ => {}
+        }
+    }
+
+    /// Returns the next action.
+    pub fn step(&mut self, now: Instant) -> Action {
+        loop {
+            if let Some(action) = self.actions.pop_front() {
+                return action;
+            }
+            match self.state {
+                State::Due => return Action::Attempt,
+                State::Behind(behind) => {
+                    let until = self.wait_behind(behind, now);
+                    if let Some(until) = until.filter(|_| self.actions.is_empty()) {
+                        return Action::WakeAt(until);
+                    }
+                }
+                State::Asking { until, .. }
+                | State::Watching { until, .. }
+                | State::Sleeping { until }
+                    if now < until =>
+                {
+                    return Action::WakeAt(until);
+                }
+                State::Asking { then, .. } => self.proceed(then, now),
+                // The head may have made a claim since the position was read.
+                _ if self.policy.may_pass(now) && self.pacer.obstacle.is_contention => {
+                    self.ask(Action::Join(Join::Always), Then::Attempt, now);
+                }
+                _ => self.enter(State::Due),
+            }
+        }
+    }
+
+    /// Follows the policy. Returns until when to wait, unless the state has changed.
+    fn wait_behind(&mut self, mut behind: Behind, now: Instant) -> Option<Instant> {
+        let step = self.policy.step(now);
+        match step {
+            WaitStep::WaitUntil(until) | WaitStep::RaceUntil(until) => {
+                if behind.checks_head_at.take_if(|at| *at <= now).is_some() {
+                    self.watch(Watch::Head);
+                }
+                match matches!(step, WaitStep::RaceUntil(_)) {
+                    true if !replace(&mut behind.has_raced, true) => self.watch(Watch::Release),
+                    true => {}
+                    false => self.unwatch(Watch::Release),
+                }
+                self.state = State::Behind(behind);
+                return Some(behind.checks_head_at.map_or(until, |at| at.min(until)));
+            }
+            WaitStep::Attempt => self.enter(State::Due),
+            // Without a watch, a stalled head cannot be recognized.
+            WaitStep::Evict(_) if behind.seen == WatchEvent::Lost => self.enter(State::Due),
+            WaitStep::Evict(head) => {
+                // If the queue has moved since the position was read, this evicts nobody.
+                self.actions.push_back(Action::Evict(head));
+                self.ask(Action::Join(Join::Always), Then::Attempt, now);
+            }
+            WaitStep::Refresh => self.ask(Action::Join(Join::Always), Then::Attempt, now),
+        }
+        None
+    }
+
+    fn fall_behind(&mut self, position: Position, now: Instant) {
+        if !replace(&mut self.has_waited, true) {
+            self.policy.start_waiting(now, self.pacer.retry_interval());
+        }
+        self.forget_turnover();
+        // At a hot key, the waiter's turn usually comes before these reads are needed.
+        let delay = head_timeout(self.policy.own);
+        self.enter(State::Behind(Behind {
+            position,
+            since: now,
+            checks_head_at: Some(now + delay),
+            seen: WatchEvent::Free,
+            has_raced: false,
+        }));
+    }
+
+    /// The waiter ahead has left, most likely with the key. So if a turn has lately outlasted the
+    /// round trips of a handoff, an attempt would fail, and the new head awaits the release first.
+    fn take_the_lead(&mut self, behind: Behind, now: Instant) {
+        let own = self.policy.own;
+        let ahead = u32::try_from(behind.position.ahead).unwrap_or(u32::MAX);
+        let turn = now.saturating_since(behind.since) / ahead.max(1);
+        // A reader may share the key, and has been removed from the queue for that (U2).
+        self.is_new_head = !own.is_reader && own.permits.is_none();
+        if !self.is_new_head || turn <= HEAD_ROUND_TRIPS * own.rtt {
+            return self.enter(State::Due);
+        }
+        // Only an attempt tells of readers, of an idle lease, and of when a dead holder's entry expires.
+        let until = (now + TURNS_TO_WATCH * turn).min(self.policy.answer_by(now));
+        let not_before = now;
+        self.enter(State::Watching { until, not_before });
+        self.watch(Watch::Release);
+    }
+
+    fn ask(&mut self, request: Action, then: Then, now: Instant) {
+        let until = self.policy.answer_by(now);
+        self.enter(State::Asking { until, then });
+        self.actions.push_back(request);
+    }
+
+    fn proceed(&mut self, then: Then, now: Instant) {
+        match then {
+            Then::Compete => self.compete(now),
+            Then::Yield(pause) if !self.is_ordered && self.policy.has_time_until(now + pause) => {
+                self.enter(State::Sleeping { until: now + pause });
+            }
+            Then::Yield(_) | Then::Attempt => self.enter(State::Due),
+        }
+    }
+
+    /// Waits for the holder that refused the last attempt.
+    fn compete(&mut self, now: Instant) {
+        if self.polls() || !self.pacer.obstacle.is_contention {
+            return self.poll(now);
+        }
+        let is_head = self.is_ordered && !self.policy.may_pass(now);
+        let is_single = self.policy.own.weight() == 1;
+        let (until, not_before) = self.pacer.start_watching(is_single && !is_head, now);
+        self.enter(State::Watching { until, not_before });
+        if is_single {
+            self.watch(Watch::Refusers);
+        } else if !self.is_watching[Watch::Turnover as usize] {
+            self.turnover_since = now;
+            self.watch(Watch::Turnover);
+        }
+    }
+
+    fn poll(&mut self, now: Instant) {
+        let delay = match self.pace {
+            Pace::Polled(delay) => delay,
+            Pace::Queued | Pace::Watched => None,
         };
-        if let Some(position) = self.position.filter(|_| now >= evict_at) {
-            (self.overdue_at, self.has_advanced) = (None, false);
-            return WaitStep::Evict(position.head);
-        }
-        if now >= last_attempt {
-            return WaitStep::Attempt;
-        }
-        if self.may_pass(now) {
-            // The head may have changed since the position was read.
-            return WaitStep::Refresh;
-        }
-        if now >= self.retry_at {
-            self.retry_at = now + self.retry_interval;
-            return if self.is_behind_larger_call() {
-                WaitStep::Refresh
-            } else {
-                WaitStep::Attempt
-            };
-        }
-        let until = self
-            .retry_at
-            .min(last_attempt)
-            .min(evict_at)
-            .min(self.passes_from());
-        match self.races_from() {
-            from if now >= from => WaitStep::RaceUntil(until),
-            from => WaitStep::WaitUntil(until.min(from)),
+        let until = now + self.pacer.polling_pause(delay);
+        self.enter(State::Sleeping { until });
+        self.actions.push_back(Action::Announce);
+    }
+
+    fn rejoin_soon(&mut self, status: QueueStatus, now: Instant) {
+        if let State::Watching { until, .. } | State::Sleeping { until } = &mut self.state
+            && status == QueueStatus::Unused
+        {
+            *until = (now + REJOIN_INTERVAL).min(*until);
         }
     }
 
-    fn head(&self) -> WaiterProfile {
-        self.position
-            .map_or(self.own, |it| WaiterProfile::from_id(it.head))
+    fn leave(&mut self) {
+        self.actions.push_back(Action::Leave);
+        self.policy.on_position(None);
+        (self.is_ordered, self.is_new_head) = (false, false);
     }
 
-    /// Returns from when the call may race the head for a released key (U5).
-    fn races_from(&self) -> Instant {
-        if !self.has_advanced || self.is_behind_larger_call() {
-            return Instant::MAX;
+    /// Changes the state, and ends the watches of the old one. A turnover spans many attempts.
+    fn enter(&mut self, state: State) {
+        self.state = state;
+        self.has_waited &= state != State::Due;
+        for watch in [Watch::Refusers, Watch::Release, Watch::Head] {
+            self.unwatch(watch);
         }
-        self.before_deadline(|wait| MAX_RACE_TIME.min(wait / 2))
     }
 
-    /// Returns when the call makes its last attempt out of turn: early enough for an answer.
-    fn last_attempt_at(&self) -> Instant {
-        self.before_deadline(|wait| (wait / 4).max(2 * self.own.rtt).min(self.call.node_timeout))
+    fn forget_turnover(&mut self) {
+        self.unwatch(Watch::Turnover);
+        self.has_seen_turnover = false;
     }
 
-    fn before_deadline(&self, lead: impl FnOnce(Duration) -> Duration) -> Instant {
-        self.call.deadline.map_or(Instant::MAX, |deadline| {
-            (deadline - lead(self.call.wait())).max(self.yields_until)
-        })
+    fn watch(&mut self, watch: Watch) {
+        let waiter = match watch {
+            Watch::Head => self.policy.head(),
+            _ => self.policy.own,
+        };
+        self.is_watching[watch as usize] = true;
+        (self.actions).push_back(Action::Watch(watch, waiter.weight()));
+    }
+
+    fn unwatch(&mut self, watch: Watch) {
+        if take(&mut self.is_watching[watch as usize]) {
+            self.actions.push_back(Action::Unwatch(watch));
+        }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -4,27 +4,20 @@
 //! while they hold none after it, so waiting callers cannot deadlock (G15). If no key is
 //! busy, one round takes them all.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acquire::Acquire;
-use crate::acquire::call::{AcquireCall, Turn};
-use crate::acquire::failure::FailedAttempt;
+use crate::acquire::call::AcquireCall;
 use crate::acquire::many::MAX_IN_FLIGHT;
 use crate::acquire::many::guard_set::extend_each;
 use crate::acquire::many::round::{Refused, Round, Turns};
 use crate::acquire::retry::Limits;
-use crate::acquire::wait::unprompted_retry_delay;
+use crate::acquire::waiting::Arrival;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::guard::Guard;
-use crate::lease::local_queue::Admission;
-use crate::lease::local_queue::QueueHistory;
-use crate::lease::local_queue::wait::QueueWait;
 use crate::lease::set_warning::SetWarning;
-use crate::lease::state::Lease;
 use crate::proto::lease::Key;
-use crate::proto::time::Instant;
 
 /// The minimum number of concurrent attempts in a round that follows a busy key. The window shrinks
 /// because every lease beyond the next busy key must be released again.
@@ -33,19 +26,6 @@ const MIN_WINDOW: usize = 64;
 /// The shortest pause between two checks of the leases that are kept alive during
 /// the wait.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// How long before its deadline a call that waits behind another reader tries once more, besides a round trip.
-const LAST_ATTEMPT_MARGIN: Duration = Duration::from_millis(5);
-
-/// Why a round did not lock its first missing key.
-enum Missing {
-    /// Other callers of this process are ahead.
-    Queue(QueueWait<Lease>),
-    /// Other processes may be queued for the key.
-    Contended(Turn),
-    /// The attempt failed.
-    Refused(Turn, Box<FailedAttempt>),
-}
 
 /// One acquire call for a set of keys.
 pub(super) struct AcquireAllCall<'k> {
@@ -65,6 +45,7 @@ impl<'k> AcquireAllCall<'k> {
             shared,
             limits: Limits {
                 is_of_set: true,
+                is_of_group: true,
                 ..limits
             },
         }
@@ -127,9 +108,10 @@ impl<'k> AcquireAllCall<'k> {
                 break;
             };
             // The next round follows this key's grant, which shows that its node was only slow.
-            *is_hasty &= !matches!(&obstacle, Missing::Refused(_, it) if !it.error.is_contention());
+            *is_hasty &= obstacle.refusal.iter().all(|it| it.error.is_contention());
             // Boxed, so that waiting does not enlarge the future of a call whose keys are free.
-            let mut locking = Box::pin(self.lock(missing, obstacle));
+            let call = self.call_for(missing);
+            let mut locking = Box::pin(call.wait(obstacle));
             let holds_others = !guards.is_empty() && !self.each.retry.is_one_try();
             let locked = tokio::select! {
                 biased;
@@ -155,93 +137,16 @@ impl<'k> AcquireAllCall<'k> {
         }
     }
 
-    /// Waits for a key that a round did not lock.
-    async fn lock(&self, key: &Key, obstacle: Missing) -> Result<Guard, Error> {
-        let acquire_call = self.call_for(key);
-        let acquire = |mut turn| async move {
-            match acquire_call.take_over(&mut turn) {
-                Some(kept) => Ok((kept, turn)),
-                None => acquire_call
-                    .compete(&mut turn)
-                    .await
-                    .map(|guard| (guard, turn)),
-            }
-        };
-        let (guard, turn) = match obstacle {
-            Missing::Refused(_, failed) if self.is_shared(key) && acquire_call.may_queue() => {
-                return Box::pin(self.read(key, failed)).await;
-            }
-            Missing::Refused(mut turn, failed) => {
-                (acquire_call.retry(&mut turn, failed, None).await?, turn)
-            }
-            Missing::Contended(turn) => acquire(turn).await?,
-            Missing::Queue(wait) => {
-                let entered = self.each.leases.suspended(wait.turn()).await?;
-                acquire(acquire_call.turn_from_admission(entered)?).await?
-            }
-        };
-        Ok(guard.with_turn(turn))
-    }
-
-    /// Waits to read a key. One such call of the router at a time has their place in the key's queue. The others
-    /// attempt together when it is granted. Like any waiter that is not the head, they also attempt now and
-    /// then, and shortly before their deadlines (U5).
-    async fn read(&self, key: &Key, mut failed: Box<FailedAttempt>) -> Result<Guard, Error> {
-        let (acquire_call, leases) = (self.call_for(key), &self.each.leases);
-        let place = leases.shared_keys.get_or_insert(key);
-        let saved = place.saved_entry();
-        let (rtt, end) = (
-            failed.elapsed(),
-            self.limits.deadline.unwrap_or(Instant::MAX),
-        );
-        let last_at = end - (rtt + LAST_ATTEMPT_MARGIN).min(end.saturating_since(clock::now()) / 2);
-        let (mut attempts, mut turn) = (1, place.set_turn.try_lock().ok());
-        loop {
-            if let Some(mut granted_at) = turn {
-                let waiter = acquire_call.waiter_with(Arc::downgrade(&saved), rtt);
-                let result = acquire_call.retry(&mut None, failed, Some(waiter)).await;
-                return result.inspect(|_| *granted_at = clock::now());
-            }
-            let now = clock::now();
-            let until =
-                (now + unprompted_retry_delay()).min(if now < last_at { last_at } else { end });
-            let waiting = leases.counters().waiting.enter();
-            turn = leases
-                .suspended(clock::within(Some(until), place.set_turn.lock()))
-                .await?;
-            drop(waiting);
-            if turn.is_none() && until == end {
-                return Err(acquire_call.give_up(attempts, failed.error));
-            }
-            // Unless the call ahead has given up, the next one must attempt at once too.
-            turn = turn.filter(|granted_at| **granted_at < failed.began);
-            attempts += 1;
-            match acquire_call.attempt(false).await {
-                Ok(won) => {
-                    turn.iter_mut()
-                        .for_each(|granted_at| **granted_at = clock::now());
-                    return Ok(acquire_call.call.guard(won));
-                }
-                Err(last) if last.is_less_specific(&self.limits) => {}
-                Err(last) => failed = last,
-            }
-        }
-    }
-
     /// Waits until this process's latest failure at `key` is an outage rather than contention.
     async fn outage(&self, key: &Key) {
-        let queues = &self.each.leases.queues;
-        while queues
-            .last_failure(key)
-            .is_none_or(|error| error.is_contention())
-        {
+        while !self.call_for(key).is_in_outage() {
             clock::sleep_until(clock::now() + self.node_timeout()).await;
         }
     }
 
     /// Takes the keys' turns in order, up to the first key that has a local caller ahead or may
     /// have a FIFO queue of other processes.
-    fn turns<'a>(&'a self, keys: &'a [Key]) -> Result<(Turns<'a>, Option<Missing>), Error> {
+    fn turns<'a>(&'a self, keys: &'a [Key]) -> Result<(Turns<'a>, Option<Arrival>), Error> {
         let mut turns = Vec::with_capacity(keys.len());
         for key in keys {
             let acquire_call = self.call_for(key);
@@ -250,12 +155,12 @@ impl<'k> AcquireAllCall<'k> {
                 turns.push((acquire_call, None));
                 continue;
             }
-            let turn = match acquire_call.join() {
-                Admission::Settled(entered) => acquire_call.turn_from_admission(entered)?,
-                Admission::Wait(wait) => return Ok((turns, Some(Missing::Queue(wait)))),
+            let turn = match acquire_call.enter()? {
+                Ok(turn) => turn,
+                Err(arrival) => return Ok((turns, Some(arrival))),
             };
             if acquire_call.must_queue(&turn) {
-                return Ok((turns, Some(Missing::Contended(turn))));
+                return Ok((turns, Some(Arrival::with_turn(turn, None))));
             }
             turns.push((acquire_call, turn));
         }
@@ -278,7 +183,7 @@ impl<'k> AcquireAllCall<'k> {
                 Some(Err(error)) => error,
                 None => {
                     let first = self.call_for(guards[0].key());
-                    let silence = || first.queue_error(&QueueHistory::Unanswered);
+                    let silence = || first.unanswered();
                     return Err(give_up(last.unwrap_or_else(silence)));
                 }
             };
@@ -303,13 +208,13 @@ impl<'k> AcquireAllCall<'k> {
         keys: &[Key],
         width: usize,
         is_hasty: bool,
-    ) -> Result<(Vec<Guard>, Option<Missing>), Error> {
+    ) -> Result<(Vec<Guard>, Option<Arrival>), Error> {
         let (mut turns, queue) = self.turns(keys)?;
         for (call, _) in &mut turns {
             call.limits.is_hasty = is_hasty;
         }
         let mut won = Vec::with_capacity(turns.len());
-        let mut round = Round::new(turns).await;
+        let mut round = Round::new(turns).await?;
         // G12: simultaneous single attempts would each get some keys, and all fail. So the first
         // key decides which of them goes on.
         let first_width = if self.each.retry.skips() { 1 } else { width };
@@ -320,7 +225,7 @@ impl<'k> AcquireAllCall<'k> {
             match result {
                 Ok(guard) => won.push(guard),
                 Err(Refused { turn, failed, .. }) => {
-                    return Ok((won, Some(Missing::Refused(turn, failed))));
+                    return Ok((won, Some(Arrival::with_turn(turn, Some(failed)))));
                 }
             }
         }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use crate::acquire::call::{AcquireCall, StartedAttempt, Turn};
 use crate::acquire::failure::FailedAttempt;
-use crate::acquire::retry::yield_key;
+use crate::error::Error;
 use crate::lease::guard::Guard;
 use crate::runtime::cork::corked;
 
@@ -44,11 +44,15 @@ pub(super) struct Refused<'a> {
 
 impl<'a> Round<'a> {
     /// Takes over idle leases, and lets other processes go first where that is due (U3).
-    pub(super) async fn new(turns: Turns<'a>) -> Self {
+    pub(super) async fn new(turns: Turns<'a>) -> Result<Self, Error> {
         let mut pause = None;
         let entry = |(call, mut turn): (AcquireCall<'a>, Turn)| {
             let progress = match call.take_over(&mut turn) {
-                Some(guard) => Progress::Reused(guard.with_turn(turn.take())),
+                Some(guard) => {
+                    call.call.leases.counters().reused.increment();
+                    guard.keep_turn(turn.take());
+                    Progress::Reused(guard)
+                }
                 None => {
                     pause = pause.max(call.pause(&mut turn));
                     Progress::Open
@@ -65,9 +69,9 @@ impl<'a> Round<'a> {
             started: 0,
         };
         if let Some((pause, first)) = pause.zip(round.entries.front()) {
-            yield_key(pause, first.call.limits.deadline).await;
+            Box::pin(first.call.leave_to_others(pause)).await?;
         }
-        round
+        Ok(round)
     }
 
     /// Returns the result for the next key, with up to `width` attempts in flight.
@@ -93,7 +97,12 @@ impl<'a> Round<'a> {
             Progress::Started(started) => started,
         };
         Some(match call.await_attempt(started).await {
-            Ok(won) => Ok(call.call.guard(won).with_turn(turn)),
+            Ok(won) => {
+                call.call.leases.counters().granted.increment();
+                let guard = call.call.guard(won);
+                guard.keep_turn(turn);
+                Ok(guard)
+            }
             Err(failed) => Err(Refused { call, turn, failed }),
         })
     }

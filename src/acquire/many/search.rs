@@ -12,6 +12,7 @@ use crate::acquire::failure::with_age;
 use crate::acquire::inspect::Replies;
 use crate::acquire::many::round::{Refused, Round, Turns};
 use crate::acquire::many::{MAX_IN_FLIGHT, complete};
+use crate::acquire::waiting::Arrival;
 use crate::clock;
 use crate::error::{Cause, Error};
 use crate::lease::guard::Guard;
@@ -101,9 +102,10 @@ impl<'a> Search<'a> {
             match self.each.leases.queues.try_enter(key, limits.started) {
                 // That caller either gets the key or waits for it. So a router's callers divide a list among
                 // them without a race.
-                Err(Blocker::Contender(_)) => self.doubtful.push(key),
-                entered => match call.turn_from_admission(entered) {
-                    Ok(turn) => turns.push((call, turn)),
+                Err(Blocker::Contender) => self.doubtful.push(key),
+                Ok(ticket) => turns.push((call, Some(ticket))),
+                Err(holder) => match call.bypass(holder) {
+                    Ok(()) => turns.push((call, None)),
                     Err(error) => self.skip(key, error),
                 },
             }
@@ -117,8 +119,8 @@ impl<'a> Search<'a> {
         let mut turns = Vec::new();
         for key in std::mem::take(&mut self.doubtful) {
             let call = AcquireCall { call, key, limits };
-            match call.turn().await {
-                Ok(turn) => turns.push((call, turn)),
+            match call.enter() {
+                Ok(turn) => turns.push((call, turn.unwrap_or_default())),
                 Err(error) => self.skip(key, error),
             }
         }
@@ -130,18 +132,18 @@ impl<'a> Search<'a> {
     /// Tries each key as `try_acquire` does.
     async fn attempt(&mut self, turns: Turns<'a>) -> Result<(), Error> {
         self.each.leases.lifecycle().check()?;
-        let (mut round, mut refused) = (Round::new(turns).await, Vec::new());
+        let (mut round, mut refused) = (Round::new(turns).await?, Vec::new());
         while let Some(result) = round.next(MAX_IN_FLIGHT).await {
             result.map_or_else(|it| refused.push(it), |it| self.guards.push(it));
         }
         // Even a single attempt is repeated after a split vote, a recall or a change of the view.
-        let retry = async |Refused {
-                               call,
-                               mut turn,
-                               failed,
-                           }: Refused<'a>| {
-            let retried = call.retry(&mut turn, failed, None).await;
-            (call.key, retried.map(|guard| guard.with_turn(turn)))
+        let retry = async |refused: Refused<'a>| {
+            let (mut call, failed) = (refused.call, Some(refused.failed));
+            call.limits.is_of_group = true;
+            (
+                call.key,
+                call.wait(Arrival::with_turn(refused.turn, failed)).await,
+            )
         };
         complete(
             refused.into_iter().map(retry),

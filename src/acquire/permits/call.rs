@@ -9,17 +9,21 @@ use futures_util::future::join_all;
 
 use self::picks::Picks;
 use crate::acquire::Acquire;
-use crate::acquire::call::{AcquireCall, count_grant, record_outcome};
+use crate::acquire::call::{AcquireCall, count_write_back, record_outcome};
 use crate::acquire::failure::FailedAttempt;
-use crate::acquire::fifo;
+use crate::acquire::permits::Semaphores;
 use crate::acquire::permits::guard::slot;
 use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
+use crate::acquire::waiting::in_order;
+use crate::acquire::waiting::lane::{Demand, Lane};
+use crate::acquire::waiting::place::{first_usable, may_have_waiters};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::Error;
 use crate::lease::guard::{Granted, Guard};
 use crate::lease::lifecycle::operation::Operation;
+use crate::lease::local_queue::Successor;
 use crate::lease::state::Lease;
 use crate::proto::lease::{Key, Permit};
 use crate::proto::operation::permits::{PermitAttempt, PermitChoice, PermitGrant};
@@ -36,6 +40,7 @@ pub(super) struct AcquirePermitCall {
     pub(super) semaphore: Key,
     pub(super) weight: u16,
     pub(super) limits: Limits,
+    pub(super) semaphores: Arc<Semaphores>,
 }
 
 /// A failed attempt to acquire permits.
@@ -74,27 +79,36 @@ impl Taker for AcquirePermitCall {
         let view_nodes = self.each.leases.nodes();
         let limit = self.limit(&view_nodes)?;
         let numbers = pick(free, fastrand::u16(..limit), limit).take(self.weight.into());
-        let attempt = self.attempt(&view_nodes, limits, limit, numbers.collect());
+        let attempt = self.attempt_at(&view_nodes, limits, limit, numbers.collect());
         Ok(attempt.await)
     }
 }
 
 impl AcquirePermitCall {
-    /// Takes permits without waiting. Returns `None` if other processes were waiting first (U8).
+    /// Takes permits without waiting. Returns no refusal if others were waiting first (U8).
     pub(super) async fn attempt_unless_queued(
         &self,
         attempts: &mut u32,
-    ) -> Result<Option<Vec<Guard>>, Error> {
-        let (view_nodes, queue) = (self.each.leases.nodes(), &self.queue());
-        let may_wait = !self.each.retry.is_one_try();
-        if may_wait && fifo::may_have_waiters(&view_nodes, queue, false) {
-            return Ok(None);
+    ) -> Result<Result<Vec<Guard>, Option<Box<FailedAttempt>>>, Error> {
+        let (leases, queue) = (&self.each.leases, &self.queue());
+        let (view_nodes, may_queue) = (
+            leases.nodes(),
+            self.is_batched() && !self.each.retry.is_one_try(),
+        );
+        let lane = || {
+            leases
+                .queues
+                .successor::<Lane<Self>>(leases.queues.queue_id(queue))
+        };
+        let has_local_waiters = || lane().is_some_and(|it| it.waiting() > 0);
+        if may_queue && (has_local_waiters() || may_have_waiters(&view_nodes, queue, false)) {
+            return Ok(Err(None));
         }
         // Asking beside the attempt adds no round trip. If there is a queue, the permits go back.
-        let probe = may_wait.then(|| fifo::probe_semaphore(&view_nodes, queue));
-        let guards = self.take(attempts).await?;
-        let Some(mut probe) = probe.flatten() else {
-            return Ok(Some(guards));
+        let probe = may_queue.then(|| first_usable(&view_nodes, queue)?.probe_semaphore(queue));
+        let taken = self.take(attempts).await?;
+        let (Ok(_), Some(mut probe)) = (&taken, probe.flatten()) else {
+            return Ok(taken.map_err(Some));
         };
         let timeout = self.call_for(queue).node_timeout();
         let rtt = clock::now().saturating_since(self.limits.started);
@@ -103,13 +117,17 @@ impl AcquirePermitCall {
         let limit = self.limits.deadline.map_or(limit, |end| end.min(limit));
         let answer = clock::within(Some(limit), probe.wait_for(|&it| it));
         let has_queue = matches!(answer.await, Some(Ok(_)));
-        Ok((!has_queue || self.is_out_of_time()).then_some(guards))
+        Ok(if has_queue && !self.is_out_of_time() {
+            Err(None)
+        } else {
+            taken.map_err(Some)
+        })
     }
 
     /// Takes permits for this call alone.
-    pub(super) async fn take(&self, attempts: &mut u32) -> Result<Vec<Guard>, Error> {
+    pub(super) async fn take(&self, attempts: &mut u32) -> in_order::Attempted<Vec<Guard>> {
         let taken = self.take_free(attempts, &mut self.clone()).await?;
-        taken.map_err(|refused| refused.failed.error)
+        Ok(taken.map_err(|refused| refused.failed))
     }
 
     /// Makes an attempt through `taker`, and repeats it while that is likely to succeed.
@@ -209,7 +227,7 @@ impl AcquirePermitCall {
 
     /// Makes one attempt at all requested permits, under one view and its permit limit (Q1).
     /// A quorum is asked for the permits in `numbers`. A single node starts its search at the first.
-    pub(super) async fn attempt(
+    pub(super) async fn attempt_at(
         &self,
         view_nodes: &Arc<ViewNodes>,
         limits: Limits,
@@ -286,7 +304,7 @@ impl AcquirePermitCall {
         let machine = PermitAttempt::new(lease.params(), choice);
         let machine = Running::Permits(Box::new(machine));
         let attempt = Operation::start(machine, &lease, Arc::clone(&lease.view_nodes), answer_by);
-        let by = acquire_call.runtime_deadline(&lease, now);
+        let by = acquire_call.runtime_deadline(now);
         let refused = |failed, free| Refused {
             failed,
             free,
@@ -302,7 +320,8 @@ impl AcquirePermitCall {
             }
             Some(Outcome::Permits(Ok(granted))) => {
                 let fence = granted.grant.fences.current();
-                count_grant(&lease, &granted.grant);
+                lease.context.counters.granted.increment();
+                count_write_back(&lease, &granted.grant);
                 let leases = split_into_leases(lease, &granted, clock::now());
                 let guard = |lease| self.each.guard(Granted { lease, fence });
                 Ok(leases.into_iter().map(guard).collect())

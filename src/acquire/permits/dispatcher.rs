@@ -4,29 +4,28 @@
 //! batches, and then queues again at the tail. While its first caller waits for several permits, a second
 //! dispatcher queues behind it for the smaller calls, so that they pass it as other processes would (U9).
 
-use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
-use crate::acquire::fifo::{self, PermitCallers, Waiter};
-use crate::acquire::permits::call::{Attempted, Refused, Taker, pick};
-use crate::acquire::permits::lane::{Batch, Lane, OpenLane};
+use crate::acquire::failure::FailedAttempt;
+use crate::acquire::permits::call::{AcquirePermitCall, Attempted, Refused, Taker, pick};
 use crate::acquire::retry::Limits;
-use crate::acquire::wait::{Conflict, KeysWatch, RetryPacer};
+use crate::acquire::waiting::lane::{self, Demand};
+use crate::acquire::waiting::place::{first_usable, may_have_waiters};
+use crate::acquire::waiting::wait::{Progress, Wait};
 use crate::clock;
 use crate::cluster::nodes::ViewNodes;
 use crate::error::Error;
-use crate::node::WatchEvent;
-use crate::node::wait_queue::{Join, WaitQueues};
-use crate::proto::backoff::Backoff;
+use crate::lease::guard::Guard;
+use crate::node::wait_queue::{Join, QueueStatus, WaitQueues};
 use crate::proto::lease::{Key, Permit};
-use crate::proto::node::wait_queue::{PermitDemand, WaiterProfile, head_timeout};
-use crate::proto::operation::passing::Claim;
-use crate::proto::time::Instant;
+use crate::proto::node::wait_queue::head_timeout;
+use crate::proto::operation::waiting::Pace;
+use crate::proto::operation::waiting::behind::CallTimes;
 
 /// The maximum number of permits that a caller of one permit watches.
 const MAX_WATCHED_PERMITS: u16 = 64;
@@ -44,332 +43,290 @@ const MAX_BATCH: usize = 256;
 /// The bound on weights that includes every caller.
 const ANY_WEIGHT: u16 = u16::MAX;
 
-/// Starts the dispatcher of a new lane. It ends with the last caller, or when the router is closed.
-pub(super) fn spawn(open: OpenLane) {
-    let leases = Arc::clone(&open.lane.unit.each.leases);
-    let executor = leases.executor.clone();
-    executor.spawn(async move {
-        // In this order, so that a shutdown waits for the release of uncollected grants.
-        let (_active, open) = (leases.active_calls.enter(), open);
-        tokio::select! {
-            biased;
-            () = leases.readiness.closed(leases.lifecycle()) => {}
-            () = open.close_when_empty() => {}
-            () = serve(&open, ANY_WEIGHT) => {}
-        }
-    });
+type Lane = lane::Lane<AcquirePermitCall>;
+type Callers = lane::State<AcquirePermitCall>;
+
+/// Serves the `lane` that the `first` call has opened. Never completes.
+pub(super) async fn serve_all(first: Arc<AcquirePermitCall>, lane: &Lane) {
+    let mut unit = first.without_deadline();
+    unit.weight = 1;
+    serve(lane, &unit, ANY_WEIGHT).await;
 }
 
 /// Serves the callers that need fewer than `below` permits. Never completes.
-fn serve(open: &OpenLane, below: u16) -> BoxFuture<'_, ()> {
+fn serve<'a>(lane: &'a Lane, unit: &'a AcquirePermitCall, below: u16) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        let (lane, queue) = (&*open.lane, open.lane.unit.queue());
+        let queue = unit.queue();
         loop {
-            lane.until(|| lane.first_weight(below).is_some()).await;
+            lane.until_callers(|it| it.first_weight(below).is_some())
+                .await;
+            let mut dispatcher = Dispatcher::new(lane, unit, &queue, below);
             tokio::select! {
                 biased;
-                () = lane.until(|| lane.first_weight(below).is_none()) => {}
-                ended = Dispatcher::new(open, &queue, below).run() => if let Err(error) = ended {
-                    lane.fail_each(|_| Some(error.clone()));
-                }
+                () = lane.until_callers(|it| it.first_weight(below).is_none()) => {}
+                Err(error) = dispatcher.run() => fail_each(lane, |_| Some(error.clone())),
             }
         }
     })
 }
 
+impl Callers {
+    /// Returns the weight of the first caller that needs fewer than `below` permits.
+    fn first_weight(&self, below: u16) -> Option<u16> {
+        let mut weights = self.waiting.values().map(|it| it.demand.weight);
+        weights.find(|&it| it < below)
+    }
+
+    /// Returns the times of the caller that gives up next, among those that need fewer than `below` permits.
+    fn most_urgent(&self, below: u16) -> CallTimes {
+        let in_time = self.deadlines.range((clock::now(), Default::default())..);
+        let mut calls = in_time.map(|(_, id)| &self.waiting[id].demand);
+        let call = calls.find(|it| it.weight < below);
+        call.map(|it| it.call().times()).unwrap_or_default()
+    }
+}
+
+/// Fails the callers for which `check` returns an error.
+fn fail_each(lane: &Lane, check: impl Fn(&AcquirePermitCall) -> Option<Error>) {
+    let mut state = lane.state.lock();
+    let callers = state.waiting.iter();
+    let failed: Vec<_> = (callers.filter_map(|(&id, it)| Some((id, check(&it.demand)?)))).collect();
+    (failed.into_iter()).for_each(|(id, error)| state.finish(id, Err(error)));
+    lane.notify();
+}
+
+/// Gives the result of an attempt for `call` to the first caller with the same terms. A release in the
+/// middle of a batch would otherwise let a later caller go first.
+fn deliver(lane: &Lane, call: &AcquirePermitCall, result: Result<Vec<Guard>, Error>) {
+    let first = |callers: &Callers| {
+        let mut all = callers.waiting.iter();
+        all.find_map(|(&id, it)| it.demand.has_terms_of(call).then_some(id))
+    };
+    lane.deliver(first, result.map(|guards| (guards, None)));
+    lane.notify();
+}
+
 struct Dispatcher<'a> {
-    open: &'a OpenLane,
     lane: &'a Lane,
+    /// A call for one permit of the lane's semaphore.
+    unit: &'a AcquirePermitCall,
     queue: &'a Key,
     /// Only callers that need fewer permits are served.
     below: u16,
+    wait: Wait<'a>,
     view_nodes: Arc<ViewNodes>,
     limit: u16,
-    rtt: Duration,
-    /// The weight and the claim of the current place in the queue.
+    /// The weight of the current place in the queue.
     weight: u16,
-    claim: Claim,
+    /// How long the last batch took.
+    rtt: Duration,
     /// The free permits according to the last batch.
     free: Vec<u16>,
+    /// The permits that the current turn has had.
+    served: usize,
 }
 
-/// The watch of a call for several permits, and when it began.
-type Turnover = Option<(KeysWatch, Instant)>;
-
 impl<'a> Dispatcher<'a> {
-    fn new(open: &'a OpenLane, queue: &'a Key, below: u16) -> Self {
-        let view_nodes = open.lane.unit.each.leases.nodes();
+    fn new(lane: &'a Lane, unit: &'a AcquirePermitCall, queue: &'a Key, below: u16) -> Self {
+        let view_nodes = unit.each.leases.nodes();
         let owner = view_nodes.handle(view_nodes.view.place(queue).nodes()[0]);
+        let rtt = owner.reply_time.shortest();
+        let mut wait = Wait::new(&unit.each.leases, &unit.call_for(queue), Pace::Queued, rtt);
+        wait.place.fallback = Some(Arc::clone(&unit.semaphores.local_queues) as _);
         Self {
-            open,
-            lane: &open.lane,
+            lane,
+            unit,
             queue,
             below,
-            rtt: owner.reply_time.shortest(),
+            wait,
             view_nodes,
             limit: 0,
-            weight: 1,
-            claim: Claim::default(),
+            weight: 0,
+            rtt,
             free: Vec::new(),
+            served: 0,
         }
     }
 
-    /// Takes turns until no caller is left, or an error that waiting cannot cure.
-    async fn run(mut self) -> Result<(), Error> {
-        let mut join = match self.lane.obstacle() {
-            Some(error) if error.is_contention() => Join::Always,
-            _ => Join::IfNotEmpty,
+    /// Takes turns until an error that waiting cannot cure.
+    async fn run(&mut self) -> Result<std::convert::Infallible, Error> {
+        let (lane, unit, below) = (self.lane, self.unit, self.below);
+        let (mut refusal, mut join) = {
+            let mut state = lane.state.lock();
+            let first = state
+                .waiting
+                .values_mut()
+                .find(|it| it.demand.weight < below);
+            let refusal = first.and_then(|it| it.refusal.take());
+            let is_busy = state.obstacle.iter().any(Error::is_contention);
+            (refusal, is_busy.then_some(Join::Always))
         };
-        let mut previous = None;
         loop {
-            self.view_nodes = self.lane.unit.each.leases.nodes();
-            self.limit = self.lane.unit.limit(&self.view_nodes)?;
-            let Some(weight) = self.lane.first_weight(self.below) else {
-                return Ok(());
-            };
-            if weight > self.limit {
-                self.lane
-                    .fail_each(|call| call.limit(&self.view_nodes).err());
-                continue;
+            self.follow_demand().await?;
+            // A call for several permits watches them all, which costs more than another attempt.
+            if refusal
+                .take_if(|it| self.weight > 1 && it.error.is_contention())
+                .is_some()
+            {
+                join = Some(Join::Always);
             }
-            if std::mem::replace(&mut self.weight, weight) != weight {
-                self.claim = Claim::default();
+            if let Some(failed) = refusal {
+                self.on_refused(failed);
+            } else if !self.has_place() && (join.is_some() || self.may_have_rivals()) {
+                (self.wait.waiter).queue(join.unwrap_or(Join::IfNotEmpty), clock::now());
             }
-            let mut waiter = self.waiter();
-            if join != Join::IfNotEmpty || self.may_have_rivals() {
-                waiter.take_place(&self.view_nodes, join).await;
-            }
-            drop(previous.take());
-            let open = self.open;
-            let from = clock::now() + head_timeout(self.profile());
+            join = None;
+            let (weight, from) = (
+                self.weight,
+                clock::now() + head_timeout(self.wait.waiter.profile()),
+            );
             let smaller_calls = async {
                 // Most turns end before they could pass, unless one of them is about to give up.
-                let is_urgent = || {
-                    let call = open.lane.most_urgent(weight);
-                    call.deadline
-                        .is_some_and(|it| it <= from + call.node_timeout)
+                let is_urgent = |callers: &mut Callers| {
+                    let call = callers.most_urgent(weight);
+                    (call.deadline).is_some_and(|it| it <= from + call.node_timeout)
                 };
-                clock::within(Some(from), open.lane.until(is_urgent)).await;
-                serve(open, weight).await;
+                clock::within(Some(from), lane.until_callers(is_urgent)).await;
+                serve(lane, unit, weight).await;
             };
-            tokio::select! {
+            refusal = tokio::select! {
                 biased;
-                next = self.take_turn(&mut waiter) => join = next?,
-                () = smaller_calls, if weight > 1 => {}
-            }
-            // Leaving before the new place exists would wake the next waiter.
-            previous = (join == Join::AT_FRONT).then_some(waiter);
+                refusal = self.take_turn() => refusal?,
+                () = smaller_calls, if weight > 1 => None,
+            };
         }
+    }
+
+    /// Adapts the wait to the first caller, and to the semaphore's limit in the latest view.
+    async fn follow_demand(&mut self) -> Result<(), Error> {
+        let (unit, below) = (self.unit, self.below);
+        self.view_nodes = unit.each.leases.nodes();
+        let limit = unit.limit(&self.view_nodes)?;
+        let mut weight = 0;
+        while !(1..=limit).contains(&weight) {
+            if weight > limit {
+                fail_each(self.lane, |call| call.limit(&self.view_nodes).err());
+            }
+            let has_caller =
+                |it: &mut Callers| it.first_weight(below).map(|it| weight = it).is_some();
+            self.lane.until_callers(has_caller).await;
+        }
+        let (call, now) = (self.lane.state.lock().most_urgent(below), clock::now());
+        self.wait.waiter.on_call(call, now);
+        if (self.weight, self.limit) != (weight, limit) {
+            (self.weight, self.limit) = (weight, limit);
+            let count = if weight > 1 {
+                limit
+            } else {
+                MAX_WATCHED_PERMITS
+            };
+            let numbers = pick(&[], fastrand::u16(..limit), limit).take(count.into());
+            self.wait.permits = numbers
+                .map(|it| unit.semaphore.permit(Permit::Number(it)))
+                .collect();
+            self.wait.waiter.on_demand(weight, limit, now);
+        }
+        Ok(())
+    }
+
+    fn has_place(&self) -> bool {
+        self.wait.place.status() != QueueStatus::Unavailable
     }
 
     fn may_have_rivals(&self) -> bool {
         // The answer serves the next batch.
-        fifo::probe_semaphore(&self.view_nodes, self.queue);
-        let local_queues = &self.open.semaphores.local_queues;
-        fifo::may_have_waiters(&self.view_nodes, self.queue, false)
+        first_usable(&self.view_nodes, self.queue).map(|it| it.probe_semaphore(self.queue));
+        let local_queues = &self.unit.semaphores.local_queues;
+        may_have_waiters(&self.view_nodes, self.queue, false)
             || local_queues.may_have_waiters(self.queue, false) == Some(true)
     }
 
-    fn profile(&self) -> WaiterProfile {
-        let claim = (self.weight > 1).then_some(self.claim.time);
-        let demand = PermitDemand {
-            weight: self.weight,
-            limit: self.limit,
-            claim,
-        };
-        WaiterProfile {
-            is_reader: false,
-            rtt: self.rtt,
-            permits: Some(demand),
+    fn on_refused(&mut self, mut failed: Box<FailedAttempt>) {
+        let obstacle = &mut failed.conflict.obstacle;
+        if self.limit > MAX_WATCHED_PERMITS && obstacle.is_contention {
+            let free_in = obstacle.free_in.unwrap_or(Duration::MAX);
+            obstacle.free_in = Some(free_in.min(UNWATCHED_RETRY_INTERVAL));
         }
-    }
-
-    /// Returns a waiter that has no place yet.
-    fn waiter(&self) -> Waiter<'a> {
-        let Self {
-            lane, below, limit, ..
-        } = *self;
-        let semaphores = &self.open.semaphores;
-        let count = if self.weight > 1 {
-            limit
-        } else {
-            MAX_WATCHED_PERMITS
-        };
-        let numbers = pick(&[], fastrand::u16(..limit), limit).take(count.into());
-        let permits = numbers.map(|it| lane.unit.semaphore.permit(Permit::Number(it)));
-        let callers = PermitCallers {
-            watched: permits.collect(),
-            most_urgent: Box::new(move || lane.most_urgent(below)),
-            changed: &lane.changed,
-            drain: Box::new(|head| semaphores.history.drain(&lane.unit.semaphore, head)),
-            local_queues: Arc::clone(&semaphores.local_queues) as _,
-        };
-        let call = lane.most_urgent(below);
-        Waiter::new(
-            self.queue,
-            call,
-            &lane.unit.each,
-            Some(self.profile()),
-            Weak::new(),
-        )
-        .for_permits(callers)
+        self.wait.on_refused(*failed);
     }
 
     /// Records why the callers wait. `None` stands for other holders.
-    fn report(&self, waiter: &Waiter<'_>, error: Option<Error>) {
+    fn report(&self, error: Option<Error>) {
         if self.below == ANY_WEIGHT {
-            let (key, permits) = (self.lane.unit.semaphore.clone(), self.limit);
-            let error = error.unwrap_or(Error::Exhausted {
-                key,
-                permits,
+            let error = error.unwrap_or_else(|| Error::Exhausted {
+                key: self.unit.semaphore.clone(),
+                permits: self.limit,
                 holder: None,
                 remaining: None,
             });
-            self.lane.set_obstacle(waiter.explain(error));
+            self.lane.state.lock().obstacle = Some(self.wait.explain(error));
         }
     }
 
-    /// Waits behind the waiters that go first. Returns false if there are none.
-    async fn wait_in_queue(&mut self, waiter: &mut Waiter<'_>) -> bool {
-        let must_wait = waiter.is_behind() && !waiter.may_pass();
-        if must_wait {
-            self.report(waiter, self.lane.obstacle().filter(Error::is_contention));
-            waiter.wait_for_turn(&self.view_nodes).await;
-            self.free.clear();
-        }
-        must_wait
-    }
-
-    /// Waits for permits, and takes as many as are free. Returns how to queue for the next turn.
-    async fn take_turn(&mut self, waiter: &mut Waiter<'a>) -> Result<Join, Error> {
-        let Self { lane, below, .. } = *self;
-        let weight = Some(self.weight);
-        let mut pacer = RetryPacer::default();
-        let (mut turnover, mut watched_since) = (None, None);
-        self.wait_in_queue(waiter).await;
-        loop {
-            let (served, Some(Refused { mut failed, .. })) = self.serve_batches(waiter).await?
-            else {
-                return Ok(Join::IfNotEmpty);
-            };
-            let conflict = &mut failed.conflict;
-            if !conflict.is_contention() {
-                waiter
-                    .wait(&mut pacer, &self.view_nodes, conflict, None)
-                    .await;
+    /// Waits for permits and takes as many as are free, unless the first caller's weight changes before. Returns
+    /// the refusal that has ended the turn, if any.
+    async fn take_turn(&mut self) -> Result<Option<Box<FailedAttempt>>, Error> {
+        let (unit, weight) = (self.unit, self.weight);
+        while self.wait_for_attempt().await {
+            if self.view_nodes.is_superseded() {
+                self.follow_demand().await?;
                 continue;
             }
-            if served > 0 || self.view_nodes.is_superseded() {
-                return Ok(Join::Always);
+            self.served = 0;
+            let refused = unit.without_deadline().take_free(&mut 0, self).await?.err();
+            let refusal = refused.map(|it| it.failed);
+            if self.served > 0 {
+                self.wait.on_granted(self.rtt);
+                return Ok(refusal);
             }
-            if lane.first_weight(below) != weight {
-                return Ok(if waiter.has_place() && !waiter.is_behind() {
-                    Join::AT_FRONT
-                } else {
-                    Join::Always
-                });
-            }
-            if watched_since
-                .take()
-                .is_some_and(|since| self.claim.on_passed(since, clock::now(), self.profile()))
-            {
-                return Ok(Join::AT_FRONT);
-            }
-            if self.limit > MAX_WATCHED_PERMITS {
-                conflict.retry_within(UNWATCHED_RETRY_INTERVAL);
-            }
-            if self.weight == 1 {
-                waiter
-                    .wait(&mut pacer, &self.view_nodes, conflict, None)
-                    .await;
-            } else {
-                waiter.take_place(&self.view_nodes, Join::Always).await;
-                if self.wait_in_queue(waiter).await {
-                    turnover = None;
-                    continue;
-                }
-                watched_since = tokio::select! {
-                    since = self.collect(waiter, &mut turnover, conflict) => since,
-                    () = lane.until(|| lane.first_weight(below) != weight) => None,
-                };
-            }
-            // The head may have made a claim since the position was read.
-            if waiter.may_pass() {
-                waiter.take_place(&self.view_nodes, Join::Always).await;
-                if self.wait_in_queue(waiter).await {
-                    (turnover, watched_since) = (None, None);
-                }
+            refusal.into_iter().for_each(|it| self.on_refused(it));
+            if self.weight != weight {
+                break;
             }
         }
+        Ok(None)
     }
 
-    /// Waits for the next attempt of a call for several permits. If enough different permits have been
-    /// free by then, returns since when they were watched.
-    async fn collect(
-        &self,
-        waiter: &Waiter<'_>,
-        turnover: &mut Turnover,
-        conflict: &Conflict,
-    ) -> Option<Instant> {
-        let (now, view_nodes) = (clock::now(), &self.view_nodes);
-        if turnover.is_none() {
-            let mut everywhere = Conflict::busy_everywhere(&view_nodes.view.place(self.queue));
-            everywhere.set_needed(self.weight);
-            *turnover = everywhere
-                .watch_turnover(view_nodes, &waiter.watched())
-                .zip(Some(now));
-        }
-        let (mut event, mut since) = (WatchEvent::Lost, now);
-        if let Some((watch, began)) = turnover {
-            let mut view_changed = pin!(view_nodes.view_changed.notified());
-            view_changed.as_mut().enable();
-            if view_nodes.is_superseded() {
-                return None;
-            }
+    /// Waits until an attempt is due. Returns false if the first caller's weight has changed.
+    async fn wait_for_attempt(&mut self) -> bool {
+        let (lane, unit, below, weight) = (self.lane, self.unit, self.below, Some(self.weight));
+        loop {
+            let call = lane.state.lock().most_urgent(below);
+            self.wait.waiter.on_call(call, clock::now());
+            let drain = |head| unit.semaphores.history.drain(&unit.semaphore, head);
             tokio::select! {
-                seen = clock::within(Some(now + conflict.retry_delay()), watch) => (event, since) = (seen?, *began),
-                () = view_changed => return None,
+                biased;
+                () = lane.until_callers(|it| it.first_weight(below) != weight) => return false,
+                progress = self.wait.next(None, drain) => if progress == Progress::Due {
+                    return true;
+                } else if self.wait.waiter.position().is_some() {
+                    let obstacle = lane.state.lock().obstacle.clone();
+                    self.report(obstacle.filter(Error::is_contention));
+                    self.free.clear();
+                },
+                () = lane.until_callers(|it| it.most_urgent(below) != call) => {}
             }
         }
-        *turnover = None;
-        if event != WatchEvent::Changed {
-            // G9: after a split vote the rivals would collide again. Without a watch, this polls.
-            let failures = if event == WatchEvent::Lost {
-                u32::MAX
-            } else {
-                2
-            };
-            clock::sleep_until(now + Backoff::SPLIT.wait(failures, fastrand::u32(..))).await;
-        }
-        (event != WatchEvent::Lost).then_some(since)
-    }
-
-    /// Returns how many permits were granted, and the refusal that has ended the batches, if any.
-    async fn serve_batches(
-        &mut self,
-        waiter: &mut Waiter<'a>,
-    ) -> Result<(usize, Option<Refused>), Error> {
-        let unit = self.lane.unit.without_deadline();
-        let mut turn = Turn {
-            dispatcher: self,
-            waiter,
-            served: 0,
-        };
-        let refused = unit.take_free(&mut 0, &mut turn).await?.err();
-        let served = turn.served;
-        if served > 0 {
-            self.claim = Claim::default();
-            waiter.on_granted();
-        }
-        Ok((served, refused))
     }
 
     fn is_quorum(&self) -> bool {
         self.view_nodes.view.place(self.queue).nodes().len() > 1
     }
 
-    /// Makes one attempt for each call. Returns the number of granted permits, and the last refusal.
-    async fn send(&mut self, batch: Batch<'_>) -> (usize, Option<Refused>) {
+    /// Makes one attempt for each of the first callers that the `room` admits. Returns the last refusal.
+    async fn send(&mut self, room: Room) -> Option<Refused> {
+        let (calls, _batch) = {
+            let (mut state, mut fits) = (self.lane.state.lock(), room.admit());
+            state.prune(clock::now());
+            let callers = state.waiting.values_mut();
+            let callers = callers.filter(|it| it.demand.weight < self.below);
+            let calls = callers.take_while(|it| fits(it.demand.weight, it.attempts));
+            let calls = calls.map(|caller| {
+                (caller.attempts, caller.refusal) = (caller.attempts + 1, None);
+                Arc::clone(&caller.demand)
+            });
+            (Vec::from_iter(calls), self.lane.start_batch(&mut state))
+        };
         let (limit, began, view_nodes) = (self.limit, clock::now(), &self.view_nodes);
         let numbers: Vec<_> = pick(&self.free, fastrand::u16(..limit), limit).collect();
         let available = if self.is_quorum() {
@@ -378,24 +335,29 @@ impl<'a> Dispatcher<'a> {
             numbers.len()
         };
         let (mut attempts, mut next) = (FuturesUnordered::new(), 0);
-        for (index, call) in batch.calls.iter().enumerate() {
+        for (index, call) in calls.iter().enumerate() {
             let weight = usize::from(call.weight);
             // A call beyond the free permits repeats the first choice.
             let start = if next + weight <= available { next } else { 0 };
             next += weight;
             let numbers = numbers[start..start + weight].to_vec();
-            let attempt = call.attempt(view_nodes, call.limits, limit, numbers);
+            // An attempt that a deadline cut short would look like an outage to all.
+            let limits = Limits {
+                deadline: None,
+                ..call.limits
+            };
+            let attempt = call.attempt_at(view_nodes, limits, limit, numbers);
             attempts.push(async move { (index, call, attempt.await) });
         }
-        let (mut granted, mut last) = (0, None);
+        let mut last = None;
         while let Some((index, call, result)) = attempts.next().await {
             match result {
                 Ok(guards) => {
-                    granted += guards.len();
-                    self.lane.deliver(call, Ok(guards));
+                    self.served += guards.len();
+                    deliver(self.lane, call, Ok(guards));
                 }
                 Err(refused) if !refused.failed.error.is_transient() => {
-                    self.lane.deliver(call, Err(refused.failed.error))
+                    deliver(self.lane, call, Err(refused.failed.error))
                 }
                 Err(refused) => {
                     last = last
@@ -412,56 +374,46 @@ impl<'a> Dispatcher<'a> {
                 .free
                 .retain(|it| !numbers[..next.min(numbers.len())].contains(it)),
         }
-        (granted, refused)
+        refused
     }
 }
 
-/// A dispatcher that may take permits.
-struct Turn<'t, 'a> {
-    dispatcher: &'t mut Dispatcher<'a>,
-    waiter: &'t Waiter<'a>,
-    /// The permits that it has had.
-    served: usize,
-}
-
-impl Taker for Turn<'_, '_> {
+impl Taker for Dispatcher<'_> {
     type Taken = ();
 
     /// Sends batches until one is refused, or the turn is used up.
     async fn try_once(&mut self, _: Limits, _: &[u16]) -> Attempted<()> {
-        let Self {
-            dispatcher,
-            waiter,
-            served,
-        } = self;
-        let Dispatcher {
-            lane, below, limit, ..
-        } = **dispatcher;
+        let (lane, below, limit) = (self.lane, self.below, self.limit);
         loop {
             tokio::task::coop::consume_budget().await;
-            lane.unit.each.leases.lifecycle().check()?;
-            let is_out_of_turn =
-                || waiter.is_behind() || !waiter.has_place() && dispatcher.may_have_rivals();
+            self.unit.each.leases.lifecycle().check()?;
+            let is_behind = self.wait.place.status().position().is_some();
+            let is_out_of_turn = || is_behind || !self.has_place() && self.may_have_rivals();
+            let weight = lane.state.lock().first_weight(below);
             // In a newer view, the queue may be on another node.
-            if dispatcher.view_nodes.is_superseded()
-                || lane.first_weight(below).is_none_or(|it| it > limit)
-                || *served >= limit.into()
-                || *served > 0 && is_out_of_turn()
+            if self.view_nodes.is_superseded()
+                || weight.is_none_or(|it| it > limit)
+                || self.served >= limit.into()
+                || self.served > 0 && is_out_of_turn()
             {
                 return Ok(Ok(()));
             }
             let room = Room {
                 limit,
-                free: dispatcher.free.len(),
-                served: *served,
-                is_quorum: dispatcher.is_quorum(),
-                is_outage: lane.obstacle().is_some_and(|it| !it.is_contention()),
+                free: self.free.len(),
+                served: self.served,
+                is_quorum: self.is_quorum(),
+                is_outage: lane
+                    .state
+                    .lock()
+                    .obstacle
+                    .iter()
+                    .any(|it| !it.is_contention()),
             };
-            let (granted, refused) = dispatcher.send(lane.start_batch(below, room.admit())).await;
-            *served += granted;
-            dispatcher.report(waiter, refused.as_ref().map(|it| it.failed.error.clone()));
+            let refused = self.send(room).await;
+            self.report(refused.as_ref().map(|it| it.failed.error.clone()));
             if let Some(mut refused) = refused {
-                refused.needed = lane.first_weight(below).unwrap_or(1);
+                refused.needed = lane.state.lock().first_weight(below).unwrap_or(1);
                 return Ok(Err(refused));
             }
         }

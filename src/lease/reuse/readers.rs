@@ -6,11 +6,9 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use crate::error::Error;
 use crate::lease::fairness::interest;
 use crate::lease::local_queue::Expires;
 use crate::lease::state::Lease;
-use crate::node::wait_queue::SavedEntry;
 use crate::node::{Interest, Node};
 use crate::proto::lease::{Key, Ttl};
 use crate::proto::time::{Instant, valid_until as end_of};
@@ -54,14 +52,6 @@ impl Keys {
 /// A key that callers of this process read, or want to.
 #[derive(Debug, Default)]
 pub(crate) struct SharedKey {
-    /// One caller at a time asks the nodes. The others wait, and join its lease.
-    pub(crate) turn: tokio::sync::Mutex<()>,
-    /// The error of the last reader that held `turn`, if it gave up. The next reader inherits it.
-    pub(crate) last_error: Mutex<Option<Arc<Error>>>,
-    /// Like `turn`, for the calls of `acquire_all`. Has the time when one that held it was last granted.
-    pub(crate) set_turn: tokio::sync::Mutex<Instant>,
-    /// Their place in the key's queue between two turns, for as long as any of them waits.
-    saved: Mutex<Weak<SavedEntry>>,
     /// The latest lease without keep-alive (index 0) and with keep-alive (index 1).
     leases: Mutex<[Offer; 2]>,
 }
@@ -95,12 +85,11 @@ impl SharedKeys {
     /// Returns true if callers of this process are reading `key`.
     #[inline]
     pub(crate) fn are_read(&self, key: &Key) -> bool {
-        self.is_used.load(Ordering::Relaxed) && self.has_readers(key)
+        self.is_used.load(Ordering::Relaxed) && self.get(key).is_some_and(|known| known.is_read())
     }
 
-    fn has_readers(&self, key: &Key) -> bool {
-        let known = self.keys.lock().keys.get(key).map(Arc::clone);
-        known.is_some_and(|known| known.is_read())
+    pub(crate) fn get(&self, key: &Key) -> Option<Arc<SharedKey>> {
+        self.keys.lock().keys.get(key).map(Arc::clone)
     }
 }
 
@@ -118,13 +107,6 @@ pub(crate) struct ReadTerms {
 }
 
 impl SharedKey {
-    pub(crate) fn saved_entry(&self) -> Arc<SavedEntry> {
-        let mut known = self.saved.lock();
-        let saved = known.upgrade().unwrap_or_default();
-        *known = Arc::downgrade(&saved);
-        saved
-    }
-
     /// Joins the current lease if it lasts as long as a new one would. While a writer waits, only
     /// calls that began before the grant may join, so that new readers cannot starve the writer.
     pub(crate) fn join(&self, terms: ReadTerms, now: Instant) -> Option<Arc<Lease>> {
@@ -170,17 +152,6 @@ impl SharedKey {
         // Outside the lock, because `check` releases an expired lease (B12).
         let is_joined = lease.check(now).is_none() && lease.sharing.join();
         is_joined.then_some(lease)
-    }
-
-    /// Converts an exclusive lease that local readers hold into a shared one (W8). A reader that
-    /// cannot join them then need not wait for them to finish.
-    pub(crate) fn open(&self) {
-        let leases = self
-            .leases
-            .lock()
-            .each_ref()
-            .map(|offer| offer.lease.upgrade());
-        leases.iter().flatten().for_each(Expires::open);
     }
 
     /// Returns true if a lease that was offered to readers still exists.

@@ -34,6 +34,16 @@ fn queued_at(server: &RedisServer) -> usize {
     server.client().zcard(queue_name()).unwrap()
 }
 
+/// Queues a waiter that never reacts, like that of a paused process.
+#[cfg(feature = "test-util")]
+fn queue_paused_process(cluster: &Cluster) {
+    use ringlock::unstable::node::{Node, wait_queue::Join};
+
+    let queues = cluster.memory(0).wait_queues().unwrap();
+    let (waiter, _) = queues.register(Default::default(), None).unwrap();
+    queues.join(&ringlock::Key::new(KEY).unwrap(), waiter, Join::Always);
+}
+
 /// Waits until `count` waiters are queued, all on one of `nodes`.
 async fn until_queued(nodes: &[&TestNode], count: usize) {
     let has_all = |node: &&TestNode| match node {
@@ -419,8 +429,7 @@ async fn many_short_calls_are_served_beside_a_slow_process() {
 async fn a_call_tries_once_more_before_its_deadline() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let holder = hold(&cluster.router(1).await).await;
-    let mut paused = cluster.router(1).await.acquire(KEY).into_future();
-    timeout(ms(1), &mut paused).await.unwrap_err();
+    queue_paused_process(&cluster);
     // Too short to evict the paused head.
     let mut call = cluster
         .router(1)
@@ -541,8 +550,8 @@ async fn short_calls_wait_for_a_paused_head_only_once() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;
     let mut guard = hold(&router).await;
-    let mut paused = cluster.router(1).await.acquire(KEY).into_future();
-    timeout(ms(200), &mut paused).await.unwrap_err();
+    queue_paused_process(&cluster);
+    tokio::time::sleep(ms(200)).await;
     let started = tokio::time::Instant::now();
     for _ in 0..10 {
         drop(guard);

@@ -183,7 +183,6 @@ impl Lease {
             return Err(self);
         };
         self.context.counters.begin_hold(self.series);
-        self.context.counters.reused.increment();
         Ok((self, fence))
     }
 

@@ -57,6 +57,7 @@ use crate::node::redis::pipeline::writer::{Writer, has_stale_stamp};
 use crate::node::redis::resp::parser::Malformed;
 use crate::proto::node::message::{NodeError, NodeErrorKind, NodeStatus, Request};
 use crate::proto::time::{Instant, with_drift_margin};
+use crate::runtime::inline_task::polling_woken;
 use crate::runtime::wake::Relay;
 use crate::telemetry::events;
 
@@ -376,8 +377,9 @@ impl<'a> ConnectionReader<'a> {
         completion.clock_hold = self.clock_monitor.hold();
         self.pipeline.apply_completion(completion, now);
         self.shrink_at.get_or_insert(now + SHRINK_DELAY);
-        self.relay
-            .batch(self.pipeline, answers.len(), || deliver(&mut answers));
+        self.relay.batch(self.pipeline, answers.len(), || {
+            polling_woken(|| deliver(&mut answers))
+        });
         self.answers = answers;
         outcome
     }

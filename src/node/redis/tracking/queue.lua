@@ -16,12 +16,10 @@ if ARGV[1] == 'describe' then
   return { redis.call('TIME'), readers.err and {} or readers, ids, named }
 end
 
-local ahead = redis.call('ZRANK', queue, waiter)
 local wants_permits = waiter:sub(17, 17) == '2'
 
 local function remove(id)
-  redis.call('ZREM', queue, id)
-  redis.call('DEL', names .. id)
+  return redis.call('ZREM', queue, id) == 1 and redis.call('DEL', names .. id)
 end
 
 local function weight(id) return tonumber(id:sub(21, 23), 16) or 1 end
@@ -45,22 +43,23 @@ local function admitted()
   return first, free
 end
 
--- Wakes the first waiter whose process is connected, and removes those before it.
-local function wake_head(channels, key)
+-- Wakes the first waiter from `head` on whose process is connected, and removes those before it.
+local function wake_head(channels, key, head)
   -- The bound keeps the script short. Waiters evict any further dead heads.
   for _ = 1, 4096 do
-    local head = redis.call('ZRANGE', queue, 0, 0)[1]
     if not head then break end
     local are_readers = waiter:sub(17, 17) == '1' and head:sub(17, 17) == '1'
     if redis.call('PUBLISH', channels .. head:sub(1, 16), head .. key) > 0 and not are_readers then break end
     remove(head)
+    head = redis.call('ZRANGE', queue, 0, 0)[1]
   end
 end
 
 if ARGV[1] == 'remove' then
-  if ahead then remove(waiter) end
-  if ahead == 0 then wake_head(ARGV[3], ARGV[4]) end
-  if ahead and wants_permits then
+  local front = redis.call('ZRANGE', queue, 0, 1)
+  if not remove(waiter) then return {} end
+  if front[1] == waiter then wake_head(ARGV[3], ARGV[4], front[2]) end
+  if wants_permits and front[2] then
     local first = admitted()
     for n = 2, #first do redis.call('PUBLISH', ARGV[3] .. first[n]:sub(1, 16), first[n] .. ARGV[4]) end
   end
@@ -69,25 +68,24 @@ end
 
 -- U6: the queue would starve a waiter that cannot join it.
 if redis.call('GET', KEYS[2]) == '1' then return {} end
+local head = redis.call('ZRANGE', queue, 0, 0)[1]
 -- U8: nobody would evict a dead head as long as too few permits are free for it.
-if wants_permits and ahead ~= 0 and weight(redis.call('ZRANGE', queue, 0, 0)[1] or '') > 1 then
-  wake_head(ARGV[7], ARGV[8])
-  ahead = redis.call('ZRANK', queue, waiter)
+if wants_permits and head ~= waiter and weight(head or '') > 1 then
+  wake_head(ARGV[7], ARGV[8], head)
+  head = redis.call('ZRANGE', queue, 0, 0)[1]
 end
-local ticket = tonumber(ARGV[3])
-if not ahead then
-  local last = redis.call('ZRANGE', queue, -1, -1, 'WITHSCORES')[2]
-  if ARGV[1] == 'follow' then
-    if not last or wants_permits and select(2, admitted()) >= weight(waiter) then return {} end
-  end
-  local tail = (last or 0) + 1
-  ticket = ticket or tail
-  redis.call('ZADD', queue, ticket, waiter)
-  ahead = redis.call('ZRANK', queue, waiter)
-elseif not ticket then
+local ticket, ahead = tonumber(ARGV[3]), 0
+if ARGV[1] == 'follow' then
+  if not head or wants_permits and select(2, admitted()) >= weight(waiter) then return {} end
+end
+ticket = ticket or (head and redis.call('ZRANGE', queue, -1, -1, 'WITHSCORES')[2] or 0) + 1
+-- The waiter has no ticket yet if it asks again before the answer.
+local is_new = head ~= waiter and redis.call('ZADD', queue, 'NX', ticket, waiter) == 1
+if head and head ~= waiter then ahead = redis.call('ZRANK', queue, waiter) end
+if not is_new and ARGV[3] == '' then
   ticket = tonumber(redis.call('ZRANGE', queue, ahead, ahead, 'WITHSCORES')[2])
 end
-local head = ahead == 0 and waiter or redis.call('ZRANGE', queue, 0, 0)[1]
+if ahead == 0 then head = waiter end
 redis.call('PEXPIRE', queue, ARGV[4])
 redis.call('SET', names .. waiter, ARGV[6], 'PX', ARGV[4])
 redis.call('SET', KEYS[2], 'q', 'PX', ARGV[5])

@@ -119,11 +119,9 @@ impl Queues {
         !self.waiters.is_empty()
     }
 
-    /// Returns true if this process waits for `key` behind others.
-    pub(super) fn is_behind(&self, key: &Key) -> bool {
-        self.by_key
-            .get(key)
-            .is_some_and(|&waiter| self.waiters.is_behind(waiter))
+    /// Returns true if this process has a place in the queue of `key`.
+    pub(super) fn is_queued(&self, key: &Key) -> bool {
+        self.by_key.contains_key(key)
     }
 
     /// Loads the script and subscribes, once per connection.

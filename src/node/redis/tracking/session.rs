@@ -26,6 +26,7 @@ use crate::node::redis::tracking::tracker::{
 use crate::proto::lease::{Holder, Key, RecallId};
 use crate::proto::node::message::NodeError;
 use crate::proto::time::Instant;
+use crate::runtime::inline_task::polling_woken;
 use crate::telemetry::events;
 
 /// One tracking connection.
@@ -112,7 +113,7 @@ impl<'a> TrackingConnection<'a> {
                     if read.map_err(|error| broken(address, &error))? == 0 {
                         return Err(broken(address, &io::ErrorKind::UnexpectedEof.into()));
                     }
-                    self.process_replies()?;
+                    polling_woken(|| self.process_replies())?;
                 }
                 () = self.tracker.changed.notified() => {}
                 () = timer => {
@@ -299,8 +300,8 @@ impl<'a> TrackingConnection<'a> {
                     watchlist.notify(&key, WatchEvent::Changed);
                     return Ok(());
                 }
-                // U4: a stalled head recalls nothing, and an idle lease would hide the stall.
-                if state.queues.is_behind(&key)
+                // U4: a head recalls nothing before its first attempt, or if it has stalled.
+                if state.queues.is_queued(&key)
                     && let Some(owner) = Holder::from_stored(stored).recall_id()
                 {
                     state.unsent.push(TrackingCommand::Recall(owner, key));

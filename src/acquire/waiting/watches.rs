@@ -52,7 +52,7 @@ impl Future for QuorumWatch {
 }
 
 /// The watches of several keys. Resolves when enough keys may be free, or too many watches are lost.
-pub(in crate::acquire) struct KeysWatch {
+pub(super) struct KeysWatch {
     pub(super) watches: Vec<QuorumWatch>,
     pub(super) needed: usize,
     pub(super) event: WatchEvent,
