@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use crate::acquire::call::Turn;
 use crate::acquire::failure::FailedAttempt;
-use crate::acquire::waiting::lane::{CallerId, Demand, Lane, Served, State, Waiting};
+use crate::acquire::waiting::lane::{
+    CallerId, Demand, Lane, Served, State, TIDY_INTERVAL, Waiting,
+};
 use crate::acquire::waiting::mailbox::Mailbox;
 use crate::clock;
 use crate::error::Error;
@@ -106,7 +108,7 @@ impl<D: Demand> State<D> {
         waiting.refusal.take_if(|_| !is_first);
         // A caller with a short wait keeps half of it for an attempt.
         let half = waiting.gives_up_at.saturating_since(now) / 2;
-        let limit = now + (collection_time(Duration::ZERO) / 2).min(half);
+        let limit = now + TIDY_INTERVAL.min(half);
         let mut due = held_until.unwrap_or(Instant::MAX);
         if let (Some(_), ends_at) = &mut self.callers_turn
             && limit < *ends_at
@@ -203,12 +205,15 @@ impl<D: Demand> Drop for Caller<D> {
         self.await_batch(&mut state);
         state.finish(self.id, Ok(()));
         let grant = state.grants.remove(&self.id);
-        let (is_empty, is_abandoned) = (state.is_empty(), state.is_abandoned());
+        // A reader that has waited behind this caller may now join others.
+        let is_reader = |it: &Waiting<D>| it.demand.call().call.is_shared();
+        let has_work = state.is_abandoned() || state.waiting.values().next().is_some_and(is_reader);
+        let is_empty = state.is_empty();
         drop(state);
         drop(grant);
         if is_empty {
             self.lane.on_empty();
-        } else if is_abandoned || self.lane.is_batched {
+        } else if has_work || self.lane.is_batched {
             self.lane.notify();
         }
     }

@@ -45,6 +45,9 @@ use crate::runtime::inline_task::InlineTask;
 /// runtime too slow to collect its grants.
 const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(1);
 
+/// How often a lane looks at what its callers have not collected, and how soon a caller must react to a roll call.
+pub(super) const TIDY_INTERVAL: Duration = Duration::from_millis(50);
+
 /// What a caller wants: a lock, or permits.
 pub(in crate::acquire) trait Demand: Send + Sync + Sized + 'static {
     type Grant: Send;
@@ -119,7 +122,15 @@ pub(in crate::acquire) struct Waiting<D> {
     pub(super) mailbox: Arc<Mailbox>,
 }
 
-impl<D> Waiting<D> {
+impl<D: Demand> Waiting<D> {
+    /// Returns true if the caller gets `ticket` itself. Nobody could take back the grant of its own attempt, so it must
+    /// not be in a stream, which may be polled for the attempt and then not for a long time.
+    fn can_use(&self, ticket: &Ticket<Lease>) -> bool {
+        self.refusal.is_none()
+            && self.demand.can_use(ticket)
+            && (ticket.idle.is_some() || self.mailbox.is_task())
+    }
+
     /// Returns true if the caller has ignored a roll call.
     pub(super) fn is_absent(&self, now: Instant) -> bool {
         self.mailbox.unread_for(now) >= self.collection_time / 2
@@ -132,10 +143,12 @@ pub(in crate::acquire) enum Served<G> {
     Turn(Ticket<Lease>),
 }
 
-/// It awaits its caller until `due`, and after that for the `rest` of its time.
 pub(super) struct Uncollected<G> {
     pub(super) served: Served<G>,
+    /// When to look at it next, and whether a roll call was made at the last look.
     due: Instant,
+    has_called: bool,
+    /// How much longer than that it may await its caller.
     rest: Duration,
 }
 
@@ -168,11 +181,53 @@ impl<D: Demand> State<D> {
 
     /// Leaves something for a waiting caller to collect.
     fn serve(&mut self, id: CallerId, served: Served<D::Grant>, now: Instant) {
-        let rest = self.waiting[&id].collection_time / 2;
-        let due = now + rest;
-        self.tidy_at = self.tidy_at.min(due);
-        self.grants.insert(id, Uncollected { served, due, rest });
+        let time = self.waiting[&id].collection_time;
+        let step = TIDY_INTERVAL.min(time / 2);
+        let uncollected = Uncollected {
+            served,
+            due: now + step,
+            has_called: false,
+            rest: time - step,
+        };
+        self.tidy_at = self.tidy_at.min(uncollected.due);
+        self.grants.insert(id, uncollected);
         self.finish(id, Ok(()));
+    }
+
+    /// Removes what has awaited its caller for too long, or while callers that were woken later have been polled.
+    fn take_missed(
+        &mut self,
+        now: Instant,
+        is_batched: bool,
+    ) -> Vec<(CallerId, Uncollected<D::Grant>)> {
+        let is_polled = |it: &Waiting<D>| it.mailbox.unread_for(now).is_zero();
+        let is_missed = |it: &Uncollected<_>| {
+            it.rest.is_zero()
+                || it.has_called && !is_batched && self.waiting.values().any(is_polled)
+        };
+        let missed = Vec::from_iter(
+            self.grants
+                .extract_if(.., |_, it| it.due <= now && is_missed(it)),
+        );
+        while let Some((&id, first)) = self.waiting.first_key_value()
+            && !missed.is_empty()
+            && !is_batched
+            && self.served != Some(id)
+            && first.mailbox.unread_for(now) >= TIDY_INTERVAL
+        {
+            self.finish(id, Ok(()));
+        }
+        // The other callers may be in the same stream, and would each waste a grant.
+        let calls = now >= self.next_roll_call && self.grants.values().any(|it| it.due <= now);
+        if calls {
+            self.next_roll_call = now + ROLL_CALL_INTERVAL.mul_f64(self.waiting.len() as f64);
+            self.waiting.values().for_each(|it| it.mailbox.call(now));
+        }
+        for late in self.grants.values_mut().filter(|it| it.due <= now) {
+            let step = TIDY_INTERVAL.min(late.rest);
+            (late.due, late.has_called, late.rest) = (now + step, calls, late.rest - step);
+        }
+        missed
     }
 
     /// Records that the present callers have waited for a holder of this process.
@@ -348,7 +403,10 @@ impl<D: Demand> Lane<D> {
             while turn.is_some_and(|it| queues.is_without_holder(self.queue_id, it)) {
                 // This reply follows the one to that attempt. Before it, a second attempt would only add load.
                 match Box::pin(self.leases.find_holder(key, Replies::Decisive)).await {
-                    Ok(_) => _ = queues.end_stalled_turn(self.queue_id, turn, clock::now()),
+                    Ok(_) => {
+                        self.state.lock().note_held();
+                        queues.end_stalled_turn(self.queue_id, turn, clock::now());
+                    }
                     Err(_) => {
                         clock::sleep_until(clock::now() + collection_time(Duration::ZERO)).await
                     }
@@ -372,17 +430,7 @@ impl<D: Demand> Lane<D> {
     /// Releases the grants that are not collected in time, and ends the turn of a lapsed lease. Returns when to do so again.
     fn tidy(&self, now: Instant) -> Instant {
         let mut state = self.state.lock();
-        let is_over = |it: &Uncollected<_>| it.due <= now && it.rest.is_zero();
-        let missed: Vec<_> = state.grants.extract_if(.., |_, it| is_over(it)).collect();
-        let mut is_any_late = false;
-        for late in state.grants.values_mut().filter(|it| it.due <= now) {
-            (late.due, is_any_late) = (now + take(&mut late.rest), true);
-        }
-        // The other callers may be in the same stream, and would each waste a grant.
-        if is_any_late && now >= state.next_roll_call {
-            state.next_roll_call = now + ROLL_CALL_INTERVAL.mul_f64(state.waiting.len() as f64);
-            state.waiting.values().for_each(|it| it.mailbox.call(now));
-        }
+        let missed = state.take_missed(now, self.is_batched);
         let (_, ends_at) = state.callers_turn;
         let dues = state.grants.values().map(|it| it.due).chain([ends_at]);
         state.tidy_at = dues.filter(|&due| due > now).min().unwrap_or(Instant::MAX);
@@ -431,8 +479,8 @@ impl<D: Demand> Successor<Lease> for Lane<D> {
         let (now, tidy_at) = (clock::now(), state.tidy_at);
         state.prune(now);
         match state.waiting.first_key_value() {
-            Some((&id, first)) if first.refusal.is_none() && first.demand.can_use(&ticket) => {
-                state.callers_turn = (Some(ticket.number()), now + first.collection_time);
+            Some((&id, first)) if first.can_use(&ticket) => {
+                state.callers_turn = (Some(ticket.number()), now + collection_time(Duration::ZERO));
                 state.serve(id, Served::Turn(ticket), now);
                 let sooner = (state.tidy_at < tidy_at).then_some(state.tidy_at);
                 drop(state);

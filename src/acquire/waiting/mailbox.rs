@@ -43,6 +43,11 @@ impl Mailbox {
         now.saturating_since(self.0.lock().called_at.unwrap_or(now))
     }
 
+    /// Returns true if the caller is known to be polled whenever its task is.
+    pub(super) fn is_task(&self) -> bool {
+        self.0.lock().caller.is_task()
+    }
+
     /// Returns the outcome, and when the caller was woken.
     pub(super) fn poll(&self, context: &Context<'_>) -> Poll<(Outcome, Instant)> {
         let mut state = self.0.lock();

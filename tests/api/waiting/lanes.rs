@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
 use ringlock::unstable::node::Node;
 use ringlock::{Error, Key, Router};
 use ringlock_test_support::{
@@ -239,4 +239,31 @@ async fn a_writer_that_nobody_polls_keeps_no_reader_out() {
     sleep(ms(1_500)).await;
     drop((readers[1].try_acquire(KEY).shared().await.unwrap(), read));
     drop(write.await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_with_a_slow_loop_keeps_its_next_job_from_blocking_the_key() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let (router, other) = (router(&cluster).await, router(&cluster).await);
+    let job = |_| router.acquire(KEY).with(async |_| sleep(ms(10)).await);
+    let mut results = stream::iter(0..2).map(job).buffer_unordered(2);
+    results.next().await.unwrap().unwrap();
+    drop(other.acquire(KEY).wait(ms(2_000)).await.unwrap());
+    results.next().await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn waiters_that_were_late_once_delay_a_punctual_one_for_a_moment() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let router = router(&cluster).await;
+    let held = router.acquire(KEY).await.unwrap();
+    cluster.memory(0).set_delay(ms(1));
+    let mut calls = [(); 3].map(|()| router.acquire(KEY).into_future());
+    let mut poll = || calls.iter_mut().all(|it| it.now_or_never().is_none());
+    assert!(poll());
+    drop(held);
+    sleep(ms(1_500)).await;
+    assert!(poll());
+    drop(router.acquire(KEY).wait(ms(300)).await.unwrap());
 }
