@@ -106,6 +106,7 @@ pub use {errors::*, settings::*};
 #[doc(hidden)]
 pub mod unstable {
     pub use crate::clock::age;
+    pub use crate::cluster::startup::config_check::connect_error;
     pub use crate::config::parse_duration;
     pub use crate::runtime::thread::shared_runtimes;
 

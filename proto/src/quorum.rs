@@ -163,6 +163,17 @@ pub struct Placement {
     groups: [VoterSet; 2],
 }
 
+/// What the reports of a key's voters say about an attempt at it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyVerdict {
+    /// A quorum would grant it.
+    Free,
+    /// Entries alone keep it from a quorum.
+    Held,
+    /// It depends on voters that have not reported.
+    Unknown,
+}
+
 impl Placement {
     /// Creates a placement with one group of at most [`MAX_REPLICAS`] nodes: the owner, then its
     /// successors.
@@ -281,6 +292,17 @@ impl Placement {
     #[inline]
     pub fn is_blocked_by(&self, no: VoterSet) -> bool {
         !no.is_empty() && self.verdict(VoterSet::NONE, no) == Verdict::Lost
+    }
+
+    /// Judges a key that these voters have reported as `held` and as `free`.
+    pub fn judge(&self, held: VoterSet, free: VoterSet) -> KeyVerdict {
+        if self.is_blocked_by(held) {
+            KeyVerdict::Held
+        } else if self.has_quorum(free) {
+            KeyVerdict::Free
+        } else {
+            KeyVerdict::Unknown
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use crate::node::crowd::{Crowd, KeyWaiter};
 use crate::proto::lease::{Holder, Key, Permit};
 use crate::proto::node::message::{Answer, CurrentHolder, Reply, Request};
 use crate::proto::operation::machine::Refusal;
-use crate::proto::quorum::{Placement, VoterSet};
+use crate::proto::quorum::{KeyVerdict, Placement, VoterSet};
 
 /// The maximum number of times that an inspection restarts under a newer view.
 const MAX_RESTARTS: u32 = 4;
@@ -229,7 +229,11 @@ impl Answers {
 
     /// Returns true if further replies cannot change whether the key is free.
     fn are_decisive(&self) -> bool {
-        self.placement.has_quorum(self.free) || self.placement.is_blocked_by(self.voters(|_| true))
+        self.verdict() != KeyVerdict::Unknown
+    }
+
+    fn verdict(&self) -> KeyVerdict {
+        self.placement.judge(self.voters(|_| true), self.free)
     }
 
     /// Returns the holder on a majority of the nodes. Without one, returns `None` if a majority is
@@ -249,8 +253,8 @@ impl Answers {
             .holders
             .iter()
             .max_by_key(|held| (has_quorum(is_of(&held.1)), lasts(held)));
-        let Some((_, strongest)) = strongest.filter(|_| placement.is_blocked_by(all)) else {
-            return if placement.has_quorum(self.free) {
+        let Some((_, strongest)) = strongest.filter(|_| self.verdict() == KeyVerdict::Held) else {
+            return if self.verdict() == KeyVerdict::Free {
                 Ok(None)
             } else {
                 Err(view_nodes.no_quorum(key, self.free.len(), &placement, self.refusals))

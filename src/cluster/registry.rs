@@ -81,6 +81,18 @@ struct KnownNode {
     nonce: Option<Nonce>,
 }
 
+/// Refuses a cluster that continues after a data loss, unless the router has chosen that (A3).
+pub(crate) fn check_on_data_loss(own: OnDataLoss, served: OnDataLoss) -> Result<(), ConfigError> {
+    if own.accepts(served) {
+        return Ok(());
+    }
+    Err(ConfigError::Setting {
+        setting: "router.on_data_loss",
+        value: format!("\"{own}\""),
+        remedy: "the cluster has \"continue\", so a key can have two holders after a data loss: to accept that, set it here too (in a URL, ?on_data_loss=continue); or use another database; or change the cluster with `ringlock plan on-data-loss wait`",
+    })
+}
+
 impl NodeRegistry {
     /// Creates a registry with the nodes of `config` and the caller's `given` nodes.
     pub(crate) fn new(
@@ -273,17 +285,9 @@ impl NodeRegistry {
         seeds.map(|(name, known)| known.handle(name)).collect()
     }
 
-    /// Refuses a cluster that continues after a data loss, unless this router has chosen that (A3).
     pub(crate) fn check_on_data_loss(&self, served: OnDataLoss) -> Result<(), ConfigError> {
         let own = self.contents.lock().config.router.on_data_loss;
-        if own.accepts(served) {
-            return Ok(());
-        }
-        Err(ConfigError::Setting {
-            setting: "router.on_data_loss",
-            value: format!("\"{own}\""),
-            remedy: "the cluster has \"continue\", so a key can have two holders after a data loss: to accept that, set it here too (in a URL, ?on_data_loss=continue); or use another database; or change the cluster with `ringlock plan on-data-loss wait`",
-        })
+        check_on_data_loss(own, served)
     }
 
     /// Returns the members of `view`, in the view's order.

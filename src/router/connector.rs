@@ -203,8 +203,7 @@ fn check(config: &Config, known: &Knowledge, found: &Established) -> Result<(), 
         seeds,
         members,
     } = found;
-    (known.check_setup(view, seeds, members.as_deref())).map_err(ConfigError::from)?;
-    config_check::check_replicas(config, view)?;
+    config_check::check_setup(config, known, view, seeds, members.as_deref())?;
     config_check::report(config, known, view, seeds);
     Ok(())
 }

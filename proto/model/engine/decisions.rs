@@ -139,7 +139,7 @@ impl Explored {
             .nodes
             .iter()
             .map(|it| servers[home_of(&it.name)].clone());
-        conclude(configured.collect(), &servers, known.clone(), &caller)
+        conclude(configured.collect(), &servers, &mut known.clone(), &caller).0
     }
 
     /// Returns the goal and the servers of a starter's bootstrap; `None` if it decides otherwise.
@@ -250,7 +250,12 @@ impl Explored {
         let mut configured: Vec<_> = listed.chain(process.extra_seed.clone()).collect();
         configured
             .retain(|it| it.status.is_ok() || !self.scenario.is(Mutant::UnreachableNodesIgnored));
-        let decision = conclude(configured, &servers, process.known.clone(), &process.caller);
+        let (decision, _) = conclude(
+            configured,
+            &servers,
+            &mut process.known.clone(),
+            &process.caller,
+        );
         if matches!(
             decision,
             Decision::Refuse(_) | Decision::Wait(Blocker::Silent { .. })

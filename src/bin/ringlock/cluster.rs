@@ -9,18 +9,19 @@ mod decision;
 mod failover;
 mod health;
 pub(crate) mod key_prefix;
+pub(crate) mod lockability;
 pub(crate) mod monitor;
 mod state;
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use ringlock::rebalancer::ViewId;
 use ringlock::unstable::node::redis::inspect::{Facts, Inspector, Server};
-use ringlock::{Config, NodeConfig, NodeError, NodeErrorKind, OnDataLoss};
+use ringlock::{Config, Key, NodeConfig, NodeError, NodeErrorKind, OnDataLoss};
 use ringlock_proto::membership::decision::{Document, Observation};
 use ringlock_proto::membership::proof::Doubt;
 use ringlock_proto::membership::seal::is_sealed;
@@ -34,6 +35,7 @@ pub(crate) use self::advice::Advice;
 pub(crate) use self::conflict::{SPLIT_ADVICE, is_split};
 pub(crate) use self::decision::newest;
 pub(crate) use self::failover::FailoverOutlook;
+pub(crate) use self::health::Health;
 pub(crate) use self::state::{State, shutdown_advice};
 use crate::output::{Exit, Failure};
 
@@ -162,6 +164,7 @@ impl Cluster {
             view: newest(&server_reports),
             server_reports,
             elsewhere: Vec::new(),
+            sightings: HashMap::new(),
         };
         if let Some(setting) = snapshot.view.as_ref().map(View::on_data_loss) {
             snapshot.set_on_data_loss(setting);
@@ -196,6 +199,7 @@ impl Cluster {
             server_reports: inspect_all(&self.configured).await,
             view: None,
             elsewhere: Vec::new(),
+            sightings: HashMap::new(),
         }
     }
 
@@ -406,6 +410,8 @@ pub(crate) struct ClusterSnapshot<'a> {
     /// The members that are reachable at their address in the view, but have no report from that
     /// address.
     elsewhere: Vec<Observation>,
+    /// The indexes of the reports in which a scan has found each key.
+    pub(crate) sightings: HashMap<Key, Vec<usize>>,
 }
 
 /// Returns whether the current view is known, and if not, why.

@@ -149,10 +149,10 @@ impl ConfigSource {
         matches!(self, Self::File { .. })
     }
 
-    /// Returns the URLs' own `on_data_loss`, which [`Self::complete`] replaces with the cluster's.
-    pub(crate) fn on_data_loss(&self, config: &Config) -> OnDataLoss {
+    /// Returns `config` as it was before [`Self::complete`].
+    pub(crate) fn given(&self, config: &Config) -> Config {
         let urls = (!self.is_file()).then(|| self.read().ok()).flatten();
-        urls.as_ref().unwrap_or(config).router.on_data_loss
+        urls.unwrap_or_else(|| config.clone())
     }
 
     /// Returns when the file was last changed. A pipe has no such time, because it cannot be read again.

@@ -9,14 +9,15 @@ use ringlock::Key;
 use ringlock::unstable::node::redis::inspect::{Cursor, Entry, KeyKind};
 use serde::Serialize;
 
-use crate::cluster::ClusterSnapshot;
+use crate::cluster::{ClusterSnapshot, Health};
 use crate::key_state::{KeyState, subject};
 use crate::key_text::KeyText;
 use crate::locks_view::{LockView, LocksView};
 use crate::output::printable;
 
-/// When the sample is full, each poll replaces this many keys whose holder has not changed.
-const REPLACED_PER_POLL: usize = 16;
+/// Beyond a full sample, this many keys are tracked on trial, for two polls. One whose holder changes then
+/// replaces a quiet key. The others are not reported, so that the sample changes only if a lock does.
+const MAX_TRIALS: usize = 8;
 
 /// A key is replaced after being free for this many consecutive polls, unless it is known to change
 /// holders.
@@ -55,7 +56,8 @@ struct Trace {
     report: FollowedKey,
     /// The lease that was found last.
     last: Option<Entry>,
-    /// Whether a scan has found its wait queue, which has had waiters since.
+    is_on_trial: bool,
+    /// Whether the scan of this poll has found its wait queue.
     has_queue: bool,
     poll_count: u32,
     /// Bitmaps with one bit per poll, newest lowest: whether the key was locked, and whether its
@@ -89,11 +91,11 @@ impl FollowedKeys {
     }
 
     /// Polls the tracked keys, and replaces free keys with new ones.
-    pub(crate) async fn poll(&mut self, snapshot: &mut ClusterSnapshot<'_>) {
+    pub(crate) async fn poll(&mut self, snapshot: &mut ClusterSnapshot<'_>, health: &Health) {
         self.make_room();
         self.problems.clear();
-        self.sample(snapshot, KeyKind::Queues, self.most + MAX_AWAITED_KEYS)
-            .await;
+        let total = self.most + MAX_TRIALS + MAX_AWAITED_KEYS;
+        let has_all_queues = self.sample(snapshot, KeyKind::Queues, total).await;
         if snapshot
             .view
             .as_ref()
@@ -107,11 +109,11 @@ impl FollowedKeys {
             )
             .await;
         }
-        self.sample(snapshot, KeyKind::Locks, self.most).await;
+        self.sample(snapshot, KeyKind::Locks, self.most + MAX_TRIALS)
+            .await;
         let keys: Vec<Key> = self.traces.keys().cloned().collect();
-        let awaited = self.traces.iter().filter(|it| it.1.has_queue);
-        let awaited: Vec<Key> = awaited.map(|it| it.0.clone()).collect();
-        let (states, found) = snapshot.key_states_with(&keys, &awaited).await;
+        let may_have_queue = |key: &Key| !has_all_queues || self.traces[key].has_queue;
+        let (states, found) = snapshot.key_states(&keys, may_have_queue, health).await;
         let skipped = found.skipped.iter();
         self.problems
             .extend(skipped.map(|it| format!("node {}: {}", it.node, it.reason)));
@@ -121,8 +123,8 @@ impl FollowedKeys {
         let name = |&index: &usize| reports[index].name.clone();
         for ((key, trace), state) in self.traces.iter_mut().zip(states) {
             trace.report.key = KeyText::new(key.route());
-            trace.has_queue = !state.waiting.is_empty();
             trace.report.state = state;
+            trace.has_queue = false;
             let lock = main_lock(&found, key);
             trace.record(lock);
             if let Some(lock) = lock {
@@ -136,26 +138,35 @@ impl FollowedKeys {
             let is_free = trace.locked.trailing_zeros() >= MAX_FREE_POLLS;
             trace.changed != 0 || trace.poll_count < MAX_FREE_POLLS || !is_free
         });
-        if self.traces.len() < self.most {
-            return;
-        }
-        let is_quiet = |trace: &Trace| trace.changed == 0 && trace.report.state.waiting.is_empty();
-        let quiet = self.traces.iter().filter(|(_, trace)| is_quiet(trace));
-        let mut quiet: Vec<(u32, Key)> = quiet
-            .map(|(key, it)| (it.poll_count, key.clone()))
-            .collect();
-        quiet.sort_by_key(|(poll_count, _)| Reverse(*poll_count));
-        for (_, key) in quiet.into_iter().take(REPLACED_PER_POLL) {
-            self.traces.remove(&key);
-        }
+        self.traces
+            .retain(|_, it| !it.is_on_trial || it.poll_count < 2);
+        let excess = self.settled().saturating_sub(self.most);
+        let quiet = self
+            .traces
+            .iter()
+            .filter(|(_, it)| !it.is_on_trial && it.is_quiet());
+        let quiet: Vec<Key> = quiet.take(excess).map(|it| it.0.clone()).collect();
+        quiet.iter().for_each(|key| _ = self.traces.remove(key));
     }
 
-    /// Fills the sample up to `total` keys, with the same number of a `kind` from each node.
-    async fn sample(&mut self, snapshot: &mut ClusterSnapshot<'_>, kind: KeyKind, total: usize) {
+    /// Returns the number of keys that are not on trial.
+    fn settled(&self) -> usize {
+        self.traces.values().filter(|it| !it.is_on_trial).count()
+    }
+
+    /// Fills the sample up to `total` keys, with the same number of a `kind` from each node. Returns
+    /// whether that has covered every key of the kind.
+    async fn sample(
+        &mut self,
+        snapshot: &mut ClusterSnapshot<'_>,
+        kind: KeyKind,
+        total: usize,
+    ) -> bool {
         let room = total.saturating_sub(self.traces.len());
         if room == 0 {
-            return;
+            return false;
         }
+        let mut is_complete = true;
         let max = room.div_ceil(snapshot.server_reports.len().max(1));
         let cursors = &self.cursors;
         let samples = snapshot.server_reports.iter_mut().map(async |report| {
@@ -175,21 +186,31 @@ impl FollowedKeys {
                 Ok(sample) => sample,
                 Err(error) => {
                     self.problems.push(format!("node {}: {error:#}", place.0));
+                    is_complete = false;
                     continue;
                 }
             };
-            self.cursors.insert(place, next);
+            is_complete &= next == Cursor::default();
+            let from = self.cursors.insert(place, next).unwrap_or_default();
+            is_complete &= from == Cursor::default();
             let (before, end) = (self.traces.len(), total.min(self.traces.len() + max));
             for key in keys.iter().map(subject) {
                 if self.traces.len() >= end
                     || kind == KeyKind::Permits && self.permits(snapshot) >= MAX_PERMITS
                 {
+                    is_complete = false;
                     break;
                 }
-                self.traces.entry(key).or_default().has_queue |= kind == KeyKind::Queues;
+                let is_on_trial = self.settled() >= self.most;
+                let trace = self.traces.entry(key).or_insert_with(|| Trace {
+                    is_on_trial,
+                    ..Trace::default()
+                });
+                trace.has_queue |= kind == KeyKind::Queues;
             }
             self.total += self.traces.len() - before;
         }
+        is_complete
     }
 
     /// Returns how many permits a poll reads.
@@ -206,6 +227,7 @@ impl FollowedKeys {
         let mut reports: Vec<FollowedKey> = self
             .traces
             .values()
+            .filter(|trace| !trace.is_on_trial)
             .map(|trace| trace.report.clone())
             .collect();
         // The sort is stable, so ties stay in name order.
@@ -228,6 +250,10 @@ fn main_lock<'a>(found: &'a LocksView, key: &Key) -> Option<&'a LockView> {
 }
 
 impl Trace {
+    fn is_quiet(&self) -> bool {
+        self.changed == 0 && self.report.state.waiting.is_empty()
+    }
+
     fn record(&mut self, lock: Option<&LockView>) {
         self.poll_count += 1;
         self.locked <<= 1;
@@ -251,5 +277,6 @@ impl Trace {
         }
         report.changes = self.changed.count_ones();
         report.seen = self.locked.count_ones();
+        self.is_on_trial &= self.is_quiet();
     }
 }

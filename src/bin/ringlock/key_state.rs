@@ -1,17 +1,19 @@
 //! The one description of a key that `locks`, `status --hot`, `top` and the status page show.
 
-use std::cmp::max_by_key;
-use std::mem::take;
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
 
+use ringlock::unstable::node::redis::inspect::Inspector;
 use ringlock::{Key, KeyWaiter};
 use ringlock_proto::lease::Permit;
+use ringlock_proto::quorum::{KeyVerdict, VoterSet};
 use serde::Serialize;
 
-use crate::cluster::ClusterSnapshot;
+use crate::cluster::{ClusterSnapshot, Health};
 use crate::key_text::KeyText;
 use crate::lease_row::{self, Lock};
 use crate::locks_view::LocksView;
-use crate::output::millis;
+use crate::output::{countdown, millis};
 use crate::overview::figures::age;
 
 /// How many waiters of a key get a line of text.
@@ -24,6 +26,12 @@ pub(crate) struct KeyState {
     pub(crate) key: KeyText,
     /// The key's replicas according to the view.
     pub(crate) nodes: Vec<String>,
+    /// Whether a new process with this configuration would get the lock, or a permit, at once.
+    pub(crate) is_lockable: bool,
+    /// Why it would not get even a free key; `null` if it would.
+    pub(crate) obstacle: Option<String>,
+    /// About how long that lasts; `null` if it takes a repair, or is not known.
+    pub(crate) ready_in_ms: Option<u64>,
     /// The holder, the readers, or the holders of the permits.
     pub(crate) holders: Vec<Lock>,
     /// The limit of a semaphore; `null` for a lock.
@@ -51,9 +59,23 @@ pub(crate) fn subject(key: &Key) -> Key {
     }
 }
 
+/// Returns the keys under which a subject is stored: its own, or those of its `permits`.
+fn parts(subject: &Key, permits: Option<u16>) -> Vec<Key> {
+    let numbered = |limit| {
+        (0..limit)
+            .map(|it| subject.permit(Permit::Number(it)))
+            .collect()
+    };
+    permits.map_or_else(|| vec![subject.clone()], numbered)
+}
+
 impl ClusterSnapshot<'_> {
     /// Describes the lock `name`, the semaphore of that name, or both if both are in use.
-    pub(crate) async fn look_up(&mut self, name: &Key) -> (Vec<KeyState>, LocksView) {
+    pub(crate) async fn look_up(
+        &mut self,
+        name: &Key,
+        health: &Health,
+    ) -> (Vec<KeyState>, LocksView) {
         let mut subjects = vec![name.clone()];
         // Lists show a permit as its semaphore's name, `#` and its number.
         let permit = Key::from_permit_name(name.as_bytes());
@@ -62,7 +84,7 @@ impl ClusterSnapshot<'_> {
             .chain([name])
             .find(|it| self.permit_limit(it).is_some());
         subjects.extend(semaphore.map(|it| it.permit(Permit::Any)));
-        let (mut states, found) = self.key_states(&subjects).await;
+        let (mut states, found) = self.key_states(&subjects, |_| true, health).await;
         if states.len() > 1 && states[0].is_unused() {
             states.remove(0);
         } else if states.len() > 1 && states[1].is_unused() {
@@ -71,16 +93,13 @@ impl ClusterSnapshot<'_> {
         (states, found)
     }
 
-    /// Describes each [`subject`], in the same order. Also returns their entries.
-    pub(crate) async fn key_states(&mut self, subjects: &[Key]) -> (Vec<KeyState>, LocksView) {
-        self.key_states_with(subjects, subjects).await
-    }
-
-    /// Like [`Self::key_states`], but reads only the queues of the `awaited` subjects, which are in the same order.
-    pub(crate) async fn key_states_with(
+    /// Describes each [`subject`], in the same order. Also returns their entries. Only the queues of the
+    /// subjects that `may_have_queue` are read.
+    pub(crate) async fn key_states(
         &mut self,
         subjects: &[Key],
-        awaited: &[Key],
+        may_have_queue: impl Fn(&Key) -> bool,
+        health: &Health,
     ) -> (Vec<KeyState>, LocksView) {
         let limits: Vec<_> = subjects
             .iter()
@@ -89,26 +108,41 @@ impl ClusterSnapshot<'_> {
         let keys = subjects
             .iter()
             .zip(&limits)
-            .flat_map(|(key, limit)| match limit {
-                Some(limit) => (0..*limit)
-                    .map(|it| key.permit(Permit::Number(it)))
-                    .collect(),
-                None => vec![key.clone()],
-            });
+            .flat_map(|(key, &limit)| parts(key, limit));
         let found = self.find(&keys.collect::<Vec<_>>()).await;
         let leases = lease_row::describe(self, &found).await;
         let mut leases = found.all.iter().zip(leases).peekable();
-        let (queues, queue_error) = self.queues(awaited).await;
-        let mut queues = awaited.iter().zip(queues).peekable();
+        let awaited: Vec<Key> = subjects
+            .iter()
+            .filter(|it| may_have_queue(it))
+            .cloned()
+            .collect();
+        let (queues, queue_error) = self.queues(&awaited).await;
+        let mut queues: HashMap<_, _> = awaited.iter().zip(queues).collect();
+        let mut taken = HashMap::<&Key, Vec<usize>>::new();
+        let entries = found
+            .all
+            .iter()
+            .flat_map(|it| it.on.iter().map(move |node| (&it.key, node)));
+        for (key, &node) in entries.chain(found.no_locks.iter().map(|it| (&it.0, &it.1))) {
+            taken.entry(key).or_default().push(node);
+        }
+        let is_free = |key: &Key, able: VoterSet| {
+            self.place(key).is_some_and(|place| {
+                let held = place.voters(|node| taken.get(key).is_some_and(|it| it.contains(&node)));
+                place.placement.judge(held, able.minus(held)) == KeyVerdict::Free
+            })
+        };
         let states = subjects.iter().zip(limits).map(|(key, permits)| {
-            let queue = queues
-                .next_if(|it| it.0 == key)
-                .map(|it| it.1)
-                .unwrap_or_default();
+            let queue = queues.remove(key).unwrap_or_default();
             let own = std::iter::from_fn(|| leases.next_if(|it| subject(&it.0.key) == *key));
+            let (obstacle, able) = self.obstacle(key, health, &found.skipped);
             KeyState {
                 key: KeyText::new(key.route()),
                 nodes: self.place(key).map(|it| it.names()).unwrap_or_default(),
+                is_lockable: parts(key, permits).iter().any(|it| is_free(it, able)),
+                ready_in_ms: obstacle.as_ref().and_then(|it| it.ends_in).map(millis),
+                obstacle: obstacle.map(|it| it.reason),
                 holders: own.map(|it| it.1).collect(),
                 permits,
                 waiting: queue.into_iter().map(Waiter::from).collect(),
@@ -118,28 +152,27 @@ impl ClusterSnapshot<'_> {
         (states.collect(), found)
     }
 
-    /// Returns the wait queue of each [`subject`], and the first error of a node.
+    /// Returns the wait queue of each [`subject`], and the first error of a node that had answered so far.
     pub(crate) async fn queues(
         &mut self,
         subjects: &[Key],
     ) -> (Vec<Vec<KeyWaiter>>, Option<String>) {
-        let answers = self.query_all(async |report| {
-            let queues = report.seen.as_mut().ok()?.inspector.waiters(subjects).await;
-            Some(queues.map_err(|error| format!("node {}: {error:#}", report.name)))
+        let nodes: Vec<_> = subjects.iter().map(|it| self.can_have(it)).collect();
+        let read = async |node: &mut Inspector<'_>, keys: &[Key]| node.waiters(keys).await;
+        let (answers, failures) = self.ask_about(subjects, &nodes, read).await;
+        // A waiter that has moved to another node may have left its old place behind.
+        let longest = |all: Vec<(_, Vec<_>)>| all.into_iter().map(|it| it.1).max_by_key(Vec::len);
+        let failure = failures.iter().find_map(|(node, error)| {
+            let report = &self.server_reports[*node];
+            (report.seen.is_ok()).then(|| format!("node {}: {error:#}", report.name))
         });
-        let (mut all, mut failure) = (vec![Vec::new(); subjects.len()], None);
-        for answer in answers.await.into_iter().flatten() {
-            match answer {
-                Ok(queues) => {
-                    // A waiter that has moved to another node may have left its old place behind.
-                    for (longest, own) in all.iter_mut().zip(queues) {
-                        *longest = max_by_key(take(longest), own, Vec::len);
-                    }
-                }
-                Err(error) => _ = failure.get_or_insert(error),
-            }
-        }
-        (all, failure)
+        (
+            answers
+                .into_iter()
+                .map(|it| longest(it).unwrap_or_default())
+                .collect(),
+            failure,
+        )
     }
 
     pub(crate) fn permit_limit(&self, key: &Key) -> Option<u16> {
@@ -199,6 +232,26 @@ impl KeyState {
                 None => format!("a process that has died, or runs ringlock 0.2, is queued {wants}"),
             }
         })
+    }
+
+    /// Says why the key cannot be locked even when it is free.
+    pub(crate) fn obstacle_text(&self) -> Option<String> {
+        let time = self
+            .ready_in_ms
+            .map(|it| format!(" for about {}", countdown(Duration::from_millis(it))));
+        Some(format!(
+            "cannot be locked{}: {}",
+            time.unwrap_or_default(),
+            self.obstacle.as_ref()?
+        ))
+    }
+
+    /// Returns the nodes that have an entry of the key.
+    pub(crate) fn holding_nodes(&self) -> Vec<&str> {
+        let all = self.holders.iter().flat_map(|it| &it.on);
+        BTreeSet::from_iter(all.map(String::as_str))
+            .into_iter()
+            .collect()
     }
 
     /// Says what a list of the holders does not: the permits in use, and who waits.

@@ -1,8 +1,10 @@
 //! The holder of each key, combined from the entries on the nodes.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::join_all;
 use ringlock::unstable::node::crowd::MAX_LISTED;
-use ringlock::unstable::node::redis::inspect::{Entry, Found};
+use ringlock::unstable::node::redis::inspect::{Entry, Found, Inspector};
 use ringlock::{Key, NodeError};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::node::message::FenceCounterId;
@@ -41,30 +43,91 @@ pub(crate) struct LocksView {
 }
 
 impl ClusterSnapshot<'_> {
-    /// Reads `keys` from every node. A node that fails is excluded from later queries.
+    /// Reads each of `keys` from the nodes that [can have](Self::can_have) it.
     pub(crate) async fn find(&mut self, keys: &[Key]) -> LocksView {
-        let skipped = self.remove_unsuitable();
-        let answers = self.query_all(async |server_report| {
-            let seen = server_report.seen.as_mut().ok()?;
-            Some(seen.inspector.find(keys).await)
-        });
-        let answers = answers.await;
-        let mut locks = LocksView {
-            skipped,
-            ..LocksView::default()
+        let nodes = keys.iter().map(|key| self.can_have(key)).collect();
+        self.find_on(keys, nodes).await
+    }
+
+    /// Reads `key` from every node, which also finds entries that no router would see.
+    pub(crate) async fn find_everywhere(&mut self, key: &Key) -> LocksView {
+        let nodes = vec![(0..self.server_reports.len()).collect()];
+        self.find_on(std::slice::from_ref(key), nodes).await
+    }
+
+    /// Returns the indexes of the reports of the key's replicas, and of the nodes on which a scan has seen it. Without a
+    /// view, that is every node.
+    pub(crate) fn can_have(&self, key: &Key) -> Vec<usize> {
+        let Some(place) = self.place(key) else {
+            return (0..self.server_reports.len()).collect();
         };
-        let mut lists = Vec::new();
-        for (index, answer) in answers.into_iter().enumerate() {
-            match answer {
-                Some(Ok(found)) => lists.push((index, found)),
-                Some(Err(error)) => locks.skipped.push(self.mark_failed(index, error)),
-                None => {}
+        let replicas = place
+            .placement
+            .voters()
+            .iter()
+            .filter_map(|it| place.index(it));
+        let seen = self.sightings.get(key).into_iter().flatten().copied();
+        BTreeSet::from_iter(replicas.chain(seen))
+            .into_iter()
+            .collect()
+    }
+
+    /// Asks each node about those of `items` that list it in `nodes`. Returns each item's answers with their nodes, and the
+    /// nodes that could not answer.
+    pub(crate) async fn ask_about<I: Clone, T>(
+        &mut self,
+        items: &[I],
+        nodes: &[Vec<usize>],
+        question: impl AsyncFn(&mut Inspector<'_>, &[I]) -> Result<Vec<T>, NodeError>,
+    ) -> (Vec<Vec<(usize, T)>>, Vec<(usize, NodeError)>) {
+        let mut shares = vec![Vec::new(); self.server_reports.len()];
+        for (at, nodes) in nodes.iter().enumerate() {
+            nodes.iter().for_each(|&node| shares[node].push(at));
+        }
+        let ask = async |(report, share): (&mut ServerReport<'_>, &Vec<usize>)| {
+            let own: Vec<_> = share.iter().map(|&at| items[at].clone()).collect();
+            match &mut report.seen {
+                _ if own.is_empty() => Ok(Vec::new()),
+                Ok(seen) => question(&mut seen.inspector, &own).await,
+                Err(error) => Err(error.clone()),
+            }
+        };
+        let replies = join_all(self.server_reports.iter_mut().zip(&shares).map(ask)).await;
+        let (mut answers, mut failures) =
+            (Vec::from_iter(items.iter().map(|_| Vec::new())), Vec::new());
+        for (node, (reply, share)) in replies.into_iter().zip(shares).enumerate() {
+            match reply {
+                Ok(all) => share
+                    .into_iter()
+                    .zip(all)
+                    .for_each(|(at, it)| answers[at].push((node, it))),
+                Err(error) => failures.push((node, error)),
             }
         }
-        for (at, key) in keys.iter().enumerate() {
+        (answers, failures)
+    }
+
+    /// A node that fails is excluded from later queries.
+    async fn find_on(&mut self, keys: &[Key], nodes: Vec<Vec<usize>>) -> LocksView {
+        let unsuitable = self.remove_unsuitable();
+        let (answers, failures) = self
+            .ask_about(keys, &nodes, async |node, keys| node.find(keys).await)
+            .await;
+        let mut locks = LocksView::default();
+        for (index, error) in failures {
+            let known = unsuitable
+                .iter()
+                .find(|it| it.node == self.server_reports[index].name);
+            locks.skipped.push(
+                known
+                    .cloned()
+                    .unwrap_or_else(|| self.mark_failed(index, error)),
+            );
+        }
+        for (key, answers) in keys.iter().zip(&answers) {
             let first = locks.all.len();
-            for (index, found) in &lists {
-                match &found[at] {
+            for (index, found) in answers {
+                match found {
                     Found::Held(entry) => locks.add(first, key, *index, entry),
                     Found::Shared(readers) => {
                         if readers.len() == MAX_LISTED {
@@ -143,7 +206,9 @@ impl ClusterSnapshot<'_> {
             return unknown;
         };
         let id = view.id();
-        let slots: Vec<FenceCounterId> = keys.iter().map(|key| view.place(key).slot()).collect();
+        // Many keys share a counter.
+        let slots = BTreeSet::from_iter(keys.iter().map(|key| view.place(key).slot()));
+        let slots: Vec<FenceCounterId> = slots.into_iter().collect();
         let counts = self.query_all(async |server_report| {
             let seen = server_report.seen.as_mut().ok()?;
             seen.serving().filter(|serving| *serving == id)?;
@@ -158,8 +223,9 @@ impl ClusterSnapshot<'_> {
         if !view.has_majority(has_reported) {
             return unknown;
         }
-        let fence = |(at, key)| {
+        let fence = |key| {
             let place = self.place(key)?;
+            let at = slots.binary_search(&place.placement.slot()).ok()?;
             let knows = |index: usize| counts[index].as_ref().map(|counts| counts[at]);
             let known = place.voters(|index| knows(index).is_some());
             let counter = known
@@ -171,7 +237,7 @@ impl ClusterSnapshot<'_> {
             let count = u64::saturating_sub(counter, counting.base).min(counting.range.size - 1);
             is_enough.then_some(counting.range.floor + count)
         };
-        keys.iter().enumerate().map(fence).collect()
+        keys.iter().map(fence).collect()
     }
 }
 

@@ -160,7 +160,7 @@ fn run(command: Command, source: &SourceOptions, output: Output) -> Result<ExitC
             Command::RaiseFences(options) => raise_fences::run(&options, config, output).await,
             Command::Route(options) => route::run(&options, config, output).await,
             Command::Ring(options) => ring::run(&options, &config, output).await,
-            Command::Locks(options) => locks::run(&options, &config, output).await,
+            Command::Locks(options) => locks::run(&options, &config, &source, output).await,
             Command::Release(options) => release::run(&options, &config, output).await,
             Command::Status(options) => status::run(&options, &config, &source, output).await,
             Command::Top(options) => top::run(options, config, &source, output).await,

@@ -443,6 +443,11 @@ pub(crate) fn span(span: Duration) -> String {
     format!("{:?}", Duration::from_millis(millis(span)))
 }
 
+/// Formats the rest of a wait, rounded up to whole seconds.
+pub(crate) fn countdown(left: Duration) -> String {
+    span(Duration::from_secs(millis(left).div_ceil(1000)))
+}
+
 /// Converts a duration to whole milliseconds.
 pub(crate) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)

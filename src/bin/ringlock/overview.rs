@@ -25,7 +25,7 @@ use crate::commands::status::hot::{self, TimedPulse};
 use crate::config_source::ConfigSource;
 use crate::followed_keys::{FollowedKey, FollowedKeys};
 use crate::key_state::KeyState;
-use crate::output::Failure;
+use crate::output::{Failure, millis};
 
 /// The delay before the second poll. It is short because rates need two readings.
 const SECOND_POLL_DELAY: Duration = Duration::from_millis(500);
@@ -40,7 +40,7 @@ const MAX_FOLLOWED_KEYS: usize = 128;
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct PollOptions {
     /// The polling interval, from 500ms to 1m. Each poll costs a server about 20 commands, up to 60 short
-    /// scans, and a few cheap reads for each of up to 160 tracked keys.
+    /// scans, and a few cheap reads for each of up to 168 tracked keys.
     #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = parse_interval)]
     pub(crate) every: Duration,
 }
@@ -63,6 +63,11 @@ pub(crate) struct Overview {
     pub(crate) is_degraded: bool,
     /// A summary of lock availability.
     pub(crate) summary: String,
+    /// About how long it takes until all keys can be locked again; `null` if they can, or that is not known.
+    pub(crate) ready_in_ms: Option<u64>,
+    /// Whether some key cannot be locked, or the configuration cannot be used.
+    #[serde(skip)]
+    pub(crate) is_blocked: bool,
     /// The risks that the summary does not show.
     pub(crate) warnings: Vec<String>,
     /// The other lines of `status`: the affected prefixes, the causes and the next steps.
@@ -128,8 +133,8 @@ impl Overview {
     }
 }
 
-/// A request to look a key up between two polls.
-pub(crate) type Lookup = (Key, oneshot::Sender<LookedUp>);
+/// A request to look up, between two polls, the keys that a visitor may mean.
+pub(crate) type Lookup = (Vec<Key>, oneshot::Sender<LookedUp>);
 
 /// The answer to a [`Lookup`].
 #[derive(Debug, Default)]
@@ -163,10 +168,10 @@ pub(crate) async fn observe(
                 overview.warnings.push(format!(
                     "with the earlier configuration, which is shown: {earlier}"
                 ));
-                overview.is_degraded = true;
+                (overview.is_degraded, overview.is_blocked) = (true, true);
             }
             publish(overview);
-            observer.answer(&mut lookups, next).await;
+            observer.answer(&mut lookups, &config, source, next).await;
             if source.modified() != modified || !observer.monitor.refresh(next).await {
                 break;
             }
@@ -217,23 +222,45 @@ impl<'a> Observer<'a> {
     }
 
     /// Answers `lookups` until the `next` poll.
-    async fn answer(&mut self, lookups: &mut mpsc::Receiver<Lookup>, next: Instant) {
+    async fn answer(
+        &mut self,
+        lookups: &mut mpsc::Receiver<Lookup>,
+        config: &Config,
+        source: &ConfigSource,
+        next: Instant,
+    ) {
         loop {
-            let (key, answer) = tokio::select! {
+            let (keys, answer) = tokio::select! {
                 biased;
                 () = self.monitor.reconnect(next) => return,
                 Some(lookup) = lookups.recv() => lookup,
             };
             let snapshot = &mut self.monitor.snapshot;
-            let mut problems = lost_entry_warnings(snapshot);
-            problems.extend(other_cluster_warning(snapshot));
-            let (states, found) = snapshot.look_up(&key).await;
-            let skipped = found
-                .skipped
-                .iter()
-                .map(|it| format!("node {} was skipped: {}", it.node, it.reason));
-            let data = found.no_locks.first().map(|_| NO_LOCK.into());
-            problems.extend(skipped.chain(data));
+            // A server may have failed or come back since the last poll.
+            let health = snapshot.health(config, &source.given(config));
+            let mut problems = Vec::from_iter(other_cluster_warning(snapshot));
+            let mut states = Vec::new();
+            for key in &keys {
+                problems.extend(lost_entry_warnings(snapshot, Some(key)));
+                let (own, found) = snapshot.look_up(key, &health).await;
+                let skipped = found.skipped.iter();
+                let skipped =
+                    skipped.map(|it| format!("node {} was skipped: {}", it.node, it.reason));
+                problems.extend(skipped.chain(found.no_locks.first().map(|_| NO_LOCK.into())));
+                states.extend(own);
+            }
+            if states.iter().any(|it| !it.is_unused()) {
+                states.retain(|it| !it.is_unused());
+            } else {
+                states.truncate(1);
+            }
+            problems.dedup();
+            for text in problems
+                .iter_mut()
+                .chain(states.iter_mut().flat_map(|it| &mut it.obstacle))
+            {
+                *text = source.qualify(text);
+            }
             // The client may have left.
             _ = answer.send(LookedUp { states, problems });
         }
@@ -246,19 +273,20 @@ impl<'a> Observer<'a> {
         keys: &mut FollowedKeys,
     ) -> Overview {
         let snapshot = &mut self.monitor.snapshot;
-        let change = self.change.as_mut().map(|change| change.observe(snapshot));
+        let mut change = self.change.as_mut().map(|change| change.observe(snapshot));
         // Collect these before the unsuitable servers are removed from the snapshot.
         let (mut nodes, knowledge) = (nodes(snapshot), snapshot.view_state());
         let (time, health, advice) = (
             SystemTime::now(),
-            snapshot.health(config, source.on_data_loss(config)),
+            snapshot.health(config, &source.given(config)),
             snapshot.advice(config),
         );
         let outages = health.availability.human();
         let outages = outages.lines().skip(1).map(Into::into).collect();
         let notes = configuration_notes(config, snapshot, &advice);
-        let advice = [outages, notes, advice.views.clone(), advice.lines()].concat();
-        let mut warnings = health.warnings;
+        let mut advice = [outages, notes, advice.views.clone(), advice.lines()].concat();
+        let mut warnings = health.warnings.clone();
+        warnings.extend(snapshot.range_warning().await);
         if self
             .view
             .as_ref()
@@ -266,7 +294,7 @@ impl<'a> Observer<'a> {
         {
             warnings.push(DATA_LOSS_WARNING.into());
         }
-        keys.poll(snapshot).await;
+        keys.poll(snapshot, &health).await;
         let mut locked = keys.reports();
         locked.retain(|key| !key.state.is_unused());
         let id = self.view.as_ref().map(|view| view.id());
@@ -282,12 +310,19 @@ impl<'a> Observer<'a> {
             node.watched_keys = pulse.and_then(|pulse| pulse.watched);
         }
         self.pulses = pulses.into_iter().map(|(_, pulse)| pulse).collect();
+        let reasons = nodes.iter_mut().flat_map(|it| &mut it.reason);
+        let stage = change.iter_mut().map(|it| &mut it.stage);
+        for text in reasons.chain(stage).chain(&mut advice).chain(&mut warnings) {
+            *text = source.qualify(text);
+        }
         Overview {
-            summary: health.availability.summary,
+            summary: source.qualify(&health.availability.summary),
+            ready_in_ms: health.ready_in().map(millis),
+            is_blocked: health.is_blocked(),
             time: humantime::format_rfc3339_seconds(time).to_string(),
             is_degraded: health.is_degraded,
             warnings,
-            advice: advice.iter().map(|it| source.qualify(it)).collect(),
+            advice,
             key_problems: keys.problems.clone(),
             view: id.map(|id| id.to_string()),
             knowledge,

@@ -1,9 +1,12 @@
 //! Comparing a router's configuration with the view of its cluster.
 
-use crate::config::{Config, Init};
+use crate::cluster::registry::check_on_data_loss;
+use crate::config::{Config, ConfigError, Init};
 use crate::error::Error;
 use crate::proto::membership::cluster_name::encode_key_prefix;
-use crate::proto::membership::decision::{Knowledge, Poll};
+use crate::proto::membership::decision::{
+    Blocker, Caller, Decision, Group, Knowledge, Observation, Poll, conclude,
+};
 use crate::proto::membership::loss_waits::waits_after_loss;
 use crate::proto::membership::topology::Node;
 use crate::proto::membership::topology_diff::overridden_settings;
@@ -18,8 +21,48 @@ pub(crate) fn report_override(stored: &View, started: &View) {
     }
 }
 
+/// Returns the error of a connect with `config` that finds these servers. It contacts none.
+///
+/// `configured` has one observation for each node of `config`. `others` are the members at their addresses in a view.
+pub fn connect_error(
+    config: &Config,
+    configured: Vec<Observation>,
+    others: &[Observation],
+) -> Option<Error> {
+    let mut known = config.knowledge(|node| {
+        let own = configured.iter().find(|it| *it.name == node.name);
+        own.map_or_else(String::new, |it| it.address.clone())
+    });
+    let (decision, survey) = conclude(configured, others, &mut known, &Caller::Connecting);
+    let check = |view: &View, seeds| -> Result<(), Error> {
+        known.check_settings(view)?;
+        check_setup(config, &known, view, seeds, survey.get(Group::Members))?;
+        Ok(check_on_data_loss(
+            config.router.on_data_loss,
+            view.on_data_loss(),
+        )?)
+    };
+    match decision {
+        Decision::Join(view) => check(&view, survey.get(Group::Seeds)?).err(),
+        Decision::Bootstrap(_) | Decision::Wait(Blocker::Changed | Blocker::Restamp(_)) => None,
+        obstacle => Some(obstacle.into()),
+    }
+}
+
+/// Refuses a configuration that is unsafe in the cluster of `view`. See [`Knowledge::check_setup`].
+pub(crate) fn check_setup(
+    config: &Config,
+    known: &Knowledge,
+    view: &View,
+    seeds: &Poll,
+    members: Option<&Poll>,
+) -> Result<(), Error> {
+    (known.check_setup(view, seeds, members)).map_err(ConfigError::from)?;
+    check_replicas(config, view)
+}
+
 /// Refuses fewer replicas than are stated beside a list of URLs, which is not otherwise compared.
-pub(crate) fn check_replicas(config: &Config, view: &View) -> Result<(), Error> {
+fn check_replicas(config: &Config, view: &View) -> Result<(), Error> {
     let (required, served) = (config.router.replicas, view.target().replicas);
     if config.url_settings.is_none() || served >= required {
         return Ok(());

@@ -164,10 +164,9 @@ fn locks_are_chosen_by_key_and_prefix_and_cut_short() {
     for index in 0..50 {
         testbed.set(index % 2, format!("x/{index:02}"), TOKEN, 60_000);
     }
-    for key in ["y*", "y1", "y[1]"] {
-        testbed.set(0, key, TOKEN, 60_000);
+    for key in [&b"y*"[..], b"y1", b"y[1]", b"z\xff\n"] {
+        testbed.set(usize::from(testbed.owner(key) == "b"), key, TOKEN, 60_000);
     }
-    testbed.set(1, b"z\xff\n", TOKEN, 60_000);
     let listed = |arguments: &[&str], code| {
         let (human, json) = testbed.both(&[&["locks"], arguments].concat(), code);
         let locks = json["locks"].as_array().unwrap().clone();

@@ -253,11 +253,12 @@ fn the_page_vouches_neither_for_a_restarted_server_nor_for_a_missing_file() {
     until("it notices", || site.status()["is_degraded"] == true);
     std::fs::write(testbed.file(), file).unwrap();
     until("it recovers", || site.status()["is_degraded"] == false);
+    let lookup = format!("/?key={}", testbed.key_of("b"));
     testbed.servers[1].restart();
     until("it warns", || {
-        site.get("/?key=k").body.contains("a holder may still run")
+        site.get(&lookup).body.contains("a holder may still run")
     });
-    assert!(!site.get("/?key=k").body.contains("Nobody holds it"));
+    assert!(!site.get(&lookup).body.contains("Nobody holds it"));
 }
 
 #[test]

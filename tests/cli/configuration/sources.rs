@@ -186,7 +186,12 @@ fn urls_take_names_and_settings_from_the_cluster() {
     let both = format!("{},{}", testbed.urls()[0], other.url());
     let run = testbed.run_in(&[("RINGLOCK_NODES", &both)], &["status", "--json"]);
     let json = run.json();
-    assert_eq!(run.code, 0, "{run:?}");
+    let exec = testbed.run_in(
+        &[("RINGLOCK_NODES", &both)],
+        &["exec", "k", "--ttl", "1s", "--", "true"],
+    );
+    assert_ne!(exec.code, 0, "{exec:?}");
+    assert_eq!(run.code, 4, "a connect refuses these URLs: {run:?}");
     assert!(
         states(&json).iter().any(|(_, state)| *state == "pending"),
         "{json}"

@@ -155,7 +155,8 @@ impl Trial {
     }
 
     /// A busy machine can stall this thread between two processes. So that ringlock still sees a single event, its
-    /// supervisors stand still meanwhile, and it gets the signal last.
+    /// supervisors stand still meanwhile, and it gets the signal last. KILL comes first, or ringlock could report
+    /// the death of its supervisor.
     fn send_to_all(&self, signal: Signal) {
         let having = |start: &str| {
             let line = |pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -166,10 +167,15 @@ impl Trial {
         let mut others = self.processes.clone();
         others.retain(|it| !wrappers.contains(it));
         wrappers.reverse();
+        let (first, last) = if signal == Signal::KILL {
+            (&wrappers, &others)
+        } else {
+            (&others, &wrappers)
+        };
         for (processes, signal) in [
             (&supervisors, Signal::STOP),
-            (&others, signal),
-            (&wrappers, signal),
+            (first, signal),
+            (last, signal),
             (&supervisors, Signal::CONT),
         ] {
             processes

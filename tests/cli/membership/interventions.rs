@@ -23,15 +23,6 @@ impl Testbed {
         assert_eq!(run.code, 0, "{run:?}");
         testbed
     }
-
-    /// A key that node `owner` owns.
-    fn key_of(&self, owner: &str) -> String {
-        let route = |key: &String| {
-            let run = self.run(&["route", key, "--json"]);
-            run.json()["owner"] == owner
-        };
-        (0..100).map(|key| format!("k{key}")).find(route).unwrap()
-    }
 }
 
 #[test]

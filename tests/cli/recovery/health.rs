@@ -4,16 +4,16 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
-use ringlock::{Config, Router};
-use ringlock_test_support::{RedisServer, wait_until};
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
+use ringlock::{Config, IntoConfig, Router};
+use ringlock_test_support::{RedisServer, amount, seed, wait_until};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use crate::support::servers::{fill, run};
-use crate::support::testbed::{Testbed, until};
+use crate::support::testbed::{TOKEN, Testbed, until};
 
 const TIMES: &str = "max_ttl = \"6s\"\nview_lease = \"2s\"\nfailover = true";
 
@@ -255,4 +255,153 @@ fn for_every_pair_of_conditions() {
         (FAULTS[first..].iter()).map(move |&second| [FAULTS[first], second, Healthy])
     });
     check_all(&pairs.collect::<Vec<_>>());
+}
+
+/// Returns the options for a random configuration, which may be one that a connect refuses.
+fn random_source(testbed: &Testbed, random: &mut StdRng) -> [String; 2] {
+    if random.random_bool(0.3) {
+        let edits = [
+            "replicas = 3",
+            "on_data_loss = \"continue\"",
+            "max_ttl = \"40s\"",
+            "max_ttl = \"40s\"\non_mismatch = \"refuse\"",
+        ];
+        let edit = *edits.choose(random).unwrap();
+        let setting = edit.split(' ').next().unwrap();
+        let text = std::fs::read_to_string(testbed.file()).unwrap();
+        let rest = Vec::from_iter(text.lines().filter(|it| !it.starts_with(setting))).join("\n");
+        let file = testbed.file().with_file_name("edited.toml");
+        std::fs::write(
+            &file,
+            rest.replace("[router]", &format!("[router]\n{edit}")),
+        )
+        .unwrap();
+        return ["--config".into(), file.display().to_string()];
+    }
+    let mut urls = testbed.urls();
+    urls.shuffle(random);
+    urls.truncate(random.random_range(1..=3));
+    let setting = ["", "", "init=never", "replicas=3", "on_data_loss=continue"]
+        .choose(random)
+        .unwrap();
+    let separator = if urls[0].contains('?') { "&" } else { "?" };
+    urls[0] += &format!("{separator}connect_timeout=1s&{setting}");
+    ["--nodes".into(), urls.join(",")]
+}
+
+/// Compares `status` with a connect, and `locks --key` with `exec -n`. Returns how often each has succeeded.
+fn compare_with_a_process(seed: u64) -> [usize; 2] {
+    let mut random = StdRng::seed_from_u64(seed);
+    // Nothing that a connect does can heal these conditions in time.
+    let faults = [Dead, Full, CannotSave, WrongPassword, Unsuitable];
+    let conditions = [(); 3].map(|()| {
+        if random.random_bool(0.25) {
+            *faults.choose(&mut random).unwrap()
+        } else {
+            Healthy
+        }
+    });
+    let replicas = [1, 3][random.random_range(0..2)];
+    let servers = (0..3).map(|_| RedisServer::start_on_tcp(&[]).0).collect();
+    let mut testbed = Testbed::from_servers(servers, replicas);
+    testbed.init();
+    testbed.remove_init_now();
+    for node in (0..3).filter(|_| random.random()) {
+        testbed.set(node, "0", TOKEN, 600_000);
+    }
+    for (condition, server) in conditions.iter().zip(&mut testbed.servers) {
+        condition.cause(server, 0);
+    }
+    let mut successes = [0; 2];
+    for _ in 0..3 {
+        let [option, value] = random_source(&testbed, &mut random);
+        let case = format!("seed {seed}: {conditions:?}, {replicas} replicas, {option} {value}");
+        let run = |words: &[&str]| testbed.run(&[&[&*option, &*value], words].concat());
+        let status = run(&["status", "--json"]);
+        let connect = async {
+            let config = if option == "--config" {
+                Config::load(&value)?
+            } else {
+                value.as_str().into_config()?
+            };
+            Router::connect(config).await.map(drop)
+        };
+        let connected = Runtime::new().unwrap().block_on(connect);
+        let is_usable = status.code == 0
+            || status.code == 4 && status.json().get("connect_error") == Some(&Value::Null);
+        assert_eq!(
+            is_usable,
+            connected.is_ok(),
+            "{case}: {connected:?} {status:?}"
+        );
+        successes[0] += usize::from(is_usable);
+        for key in ["0", "1", "2"] {
+            let found = run(&["locks", "--json", "--key", key]);
+            let is_lockable =
+                !found.stdout.is_empty() && found.json()["keys"][0]["is_lockable"] == true;
+            let job = run(&["exec", "-n", key, "--", "true"]);
+            assert_eq!(
+                is_lockable,
+                job.code == 0,
+                "{case}, key {key}: {job:?} {found:?}"
+            );
+            successes[1] += usize::from(is_lockable);
+        }
+    }
+    successes
+}
+
+#[test]
+fn the_verdicts_are_those_of_a_process() {
+    let (first, rounds) = (seed() * 1_000, amount(3, 30) as u64);
+    let mut successes = [0; 2];
+    for round in 0..rounds {
+        std::thread::scope(|scope| {
+            let cases = [0, 1, 2, 3]
+                .map(|it| scope.spawn(move || compare_with_a_process(first + 4 * round + it)));
+            for case in cases {
+                let own = case.join().unwrap();
+                successes = [0, 1].map(|it| successes[it] + own[it]);
+            }
+        });
+    }
+    let configurations = 12 * rounds as usize;
+    assert!((1..configurations).contains(&successes[0]), "{successes:?}");
+    assert!(
+        (1..3 * successes[0]).contains(&successes[1]),
+        "{successes:?}"
+    );
+}
+
+#[test]
+fn a_range_of_tokens_that_cannot_be_renewed_is_named() {
+    let mut testbed = Testbed::new(2, 1);
+    testbed.init();
+    run(
+        &testbed.servers[0],
+        &["HSET", "ringlock!c", "1/0/0", &i64::MAX.to_string()],
+    );
+    let is_named = |testbed: &Testbed| {
+        testbed
+            .run(&["status"])
+            .stdout
+            .contains("cannot be renewed")
+    };
+    assert!(!is_named(&testbed));
+    testbed.servers[1].kill();
+    assert!(is_named(&testbed));
+}
+
+#[test]
+fn a_state_that_needs_an_action_has_a_command_that_runs_as_printed() {
+    let testbed = Testbed::new(3, 1);
+    testbed.init();
+    fill(&testbed.servers[1]);
+    let nodes = testbed.urls().join(",");
+    let status = testbed.run(&["--nodes", &nodes, "status", "--json"]).json();
+    let command = status["next"][0].as_str().unwrap();
+    assert!(status["steps"].to_string().contains(command), "{status}");
+    std::fs::remove_file(testbed.file()).unwrap();
+    let diagnosis = testbed.shell(command);
+    assert!(diagnosis.stdout.contains("maxmemory"), "{diagnosis:?}");
 }

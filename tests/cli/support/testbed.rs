@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, ChildStderr, Command, ExitStatus, Output, Stdio};
@@ -137,6 +138,19 @@ impl Testbed {
         let mut set = redis::cmd("SET");
         set.arg(key).arg(token).arg("PX").arg(millis);
         set.exec(&mut self.servers[node].client()).unwrap();
+    }
+
+    /// Returns a key that node `owner` owns.
+    pub(crate) fn key_of(&self, owner: &str) -> String {
+        let mut keys = (0..100).map(|key| format!("k{key}"));
+        keys.find(|key| self.owner(key.as_bytes()) == owner)
+            .unwrap()
+    }
+
+    /// Returns the name of the node that owns `key`.
+    pub(crate) fn owner(&self, key: &[u8]) -> String {
+        let run = self.run(&["route".as_ref(), OsStr::from_bytes(key), "--json".as_ref()]);
+        run.json()["owner"].as_str().unwrap().to_owned()
     }
 
     pub(crate) fn get(&self, node: usize, key: &str) -> Option<String> {

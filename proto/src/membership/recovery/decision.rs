@@ -57,21 +57,21 @@ pub fn decide(survey: &Survey, known: &Knowledge, caller: &Caller) -> Decision {
     decided.unwrap_or_else(|early| early)
 }
 
-/// Returns the final decision for servers whose statuses and documents have all been read.
+/// Returns the final decision for servers whose statuses and documents have all been read, and its survey.
 ///
 /// `configured` are the servers at the configured addresses, and `others` those of members at their
 /// addresses in a view. A member without an observation counts as unreachable.
 pub fn conclude(
     mut configured: Vec<Observation>,
     others: &[Observation],
-    mut known: Knowledge,
+    known: &mut Knowledge,
     caller: &Caller,
-) -> Decision {
+) -> (Decision, Survey) {
     /// Far more steps than a decision takes. Views that refer to each other could otherwise loop.
     const MAX_STEPS: usize = 100;
     let mut survey = Survey::default();
     for _ in 0..MAX_STEPS {
-        match decide(&survey, &known, caller) {
+        match decide(&survey, known, caller) {
             Decision::Ask(Query::Status(group)) => survey.add(
                 group,
                 Poll::from_complete(group, &configured, others, known.latest.as_deref()).into(),
@@ -86,8 +86,8 @@ pub fn conclude(
                 }
                 known.learn(&update, &mut survey);
             }
-            decision => return decision,
+            decision => return (decision, survey),
         }
     }
-    Decision::Wait(Blocker::Changed)
+    (Decision::Wait(Blocker::Changed), survey)
 }

@@ -197,6 +197,7 @@ impl ClusterSnapshot<'_> {
                 advice.run(READMIT, READMITS);
             }
         }
+        self.add_diagnosis(&mut advice);
         let Some(view) = known else {
             let configured = config.layout();
             advice.lost = lost_among(self, &configured.nodes);
@@ -205,9 +206,7 @@ impl ClusterSnapshot<'_> {
         };
         advice.lost = lost_among(self, view.members());
         if self.view.is_some() && self.poll().can_vote(view) {
-            advice.is_automatic = self
-                .health(config, config.router.on_data_loss)
-                .needs_no_action;
+            advice.is_automatic = self.health(config, config).needs_no_action;
             self.add_repairs(view, &mut advice);
             advice.add_removal(view);
             advice.replacement = replacement(self, view, &advice.lost);
@@ -223,6 +222,22 @@ impl ClusterSnapshot<'_> {
             advice.add_force(topologies);
         }
         advice
+    }
+
+    /// Points to `doctor` if a server's own settings are at fault.
+    fn add_diagnosis(&self, advice: &mut Advice) {
+        let needs_diagnosis = |it: &(State, _)| {
+            matches!(
+                it.0,
+                State::Unproven | State::Refusing | State::Denied | State::Unsuitable
+            )
+        };
+        if self.states().iter().any(needs_diagnosis) {
+            advice.run(
+                "ringlock doctor",
+                "shows what is wrong with each server, and how to correct it",
+            );
+        }
     }
 
     /// Returns the nodes that have a Sentinel or Redis Cluster address, here or in the `known` view.
@@ -297,7 +312,7 @@ impl ClusterSnapshot<'_> {
             self.add_failover(view, advice);
         }
         if view.planned_next().is_some() && can_finish(view, &advice.lost) {
-            let effect = "finishes the change; `ringlock abort` rolls it back";
+            let effect = "finishes the change, unless its apply is still running, which needs no help; `ringlock abort` rolls it back";
             advice.run("ringlock resume", effect);
         }
     }

@@ -90,7 +90,7 @@ pub(crate) struct Outage {
     replicas: usize,
     /// The share of these keys that cannot be locked, because most of their replicas are
     /// unavailable; from 0 to 1.
-    blocked: f64,
+    pub(super) blocked: f64,
     /// The share that can be locked, but has lost replicas.
     weakened: f64,
 }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use ringlock::Config;
+use ringlock::unstable::connect_error;
+use ringlock::{Config, Error};
 use ringlock_proto::membership::decision::{
     Caller, Decision, Document, Group, Observation, Poll, conclude,
 };
@@ -11,6 +12,7 @@ use ringlock_proto::membership::shortfall::Shortfall;
 use ringlock_proto::membership::view::View;
 
 use crate::cluster::{ClusterSnapshot, ServerReport, key_prefix};
+use crate::init_policy;
 
 impl ServerReport<'_> {
     /// Returns what a router would find at this server.
@@ -69,7 +71,30 @@ impl ClusterSnapshot<'_> {
                 .map_or_else(String::new, |it| it.address.clone())
         });
         known.may_bootstrap = true;
-        conclude(configured, &others, known, &Caller::Connecting)
+        conclude(configured, &others, &mut known, &Caller::Connecting).0
+    }
+
+    /// Returns why a new process cannot connect with the configuration that the user has `given`. `config` is its
+    /// completed form, from which this snapshot was taken.
+    pub(super) fn connect_error(&self, config: &Config, given: &Config) -> Option<Error> {
+        let mut others: Vec<_> = self.server_reports.iter().collect();
+        let seeds = given.nodes.iter().filter_map(|node| {
+            let has_url = |it: &&ServerReport<'_>| {
+                (config.nodes.iter()).any(|own| own.name == it.node.name && own.url == node.url)
+            };
+            let mut seed = others
+                .remove(others.iter().position(has_url)?)
+                .observation();
+            seed.name = node.name.as_str().into();
+            Some(seed)
+        });
+        let seeds = seeds.collect();
+        let others = others.into_iter().map(ServerReport::observation);
+        let others: Vec<_> = self.elsewhere.iter().cloned().chain(others).collect();
+        let mut given = given.clone();
+        let init = &mut given.router.init;
+        *init = init_policy::resolve(*init, false).unwrap_or(*init);
+        connect_error(&given, seeds, &others)
     }
 
     /// Returns the configuration with the cluster's node names and the adopted key prefix.

@@ -1,15 +1,16 @@
 //! The one assessment of a cluster's health, which `status`, `top` and the status page all show.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use ringlock::{Config, NodeErrorKind, OnDataLoss};
-use ringlock_proto::membership::decision::{Decision, Refusal, UnsafeSetup};
+use ringlock::{Config, Error};
 use ringlock_proto::membership::view::View;
 use ringlock_proto::quorum::majority;
 
 use super::availability::Availability;
+use super::lockability::{Obstacle, Unavailable};
 use super::{ClusterSnapshot, State, ViewState, is_split};
-use crate::init_policy;
+use crate::output::printable;
 
 /// What one snapshot says about a cluster as a whole.
 pub(crate) struct Health {
@@ -21,26 +22,46 @@ pub(crate) struct Health {
     pub(crate) needs_no_action: bool,
     /// Whether `status` fails.
     pub(crate) is_degraded: bool,
+    /// Why a new process with this configuration cannot connect.
+    pub(crate) connect_error: Option<String>,
+    /// What keeps such a process from every key.
+    pub(crate) obstacle: Option<Obstacle>,
+    pub(crate) unavailable: Unavailable,
+}
+
+impl Health {
+    /// Returns true if some key cannot be locked.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.obstacle.is_some() || self.availability.outages.iter().any(|it| it.blocked > 0.0)
+    }
+
+    /// Returns about how long it takes until all keys can be locked again, if that is known.
+    pub(crate) fn ready_in(&self) -> Option<Duration> {
+        if let Some(obstacle) = &self.obstacle {
+            return obstacle.ends_in;
+        }
+        let waits: Option<Vec<_>> = self.unavailable.values().map(|it| it.1).collect();
+        waits?.into_iter().max().filter(|_| self.is_blocked())
+    }
 }
 
 impl ClusterSnapshot<'_> {
-    /// Assesses the cluster for processes that use `config`, and have chosen `on_data_loss`.
-    pub(crate) fn health(&self, config: &Config, on_data_loss: OnDataLoss) -> Health {
+    /// Assesses the cluster for processes that use the `given` configuration, whose completed form is `config`.
+    pub(crate) fn health(&self, config: &Config, given: &Config) -> Health {
+        let error = self.connect_error(config, given);
+        let connect_error = (error.as_ref()).map(|it| printable(format!("{it:#}").as_bytes()));
+        let caveat = self.caveat(config, error.as_ref());
         let Some(view) = &self.view else {
-            let mut availability = Availability::unknown(self.summary_without_view());
-            availability.summary.extend(self.caveat(config));
-            return Health {
-                availability,
-                warnings: Vec::new(),
-                needs_no_action: false,
-                is_degraded: true,
-            };
+            return self.health_without_view(connect_error, caveat);
         };
+        let (outlook, mut waits) = (self.failover_outlook(), Unavailable::new());
         let (mut unavailable, mut silent) = (BTreeSet::new(), BTreeSet::new());
         for (report, (state, _)) in self.server_reports.iter().zip(self.states()) {
             let name = &*report.name;
             if state.is_unavailable() && !self.serves_elsewhere(name) && self.is_member(name) {
                 unavailable.insert(name);
+                let times = [self.ready_in(report), outlook.time_left(name)];
+                waits.insert(name.into(), (state, times.into_iter().flatten().min()));
                 // A server that refuses writes still confirms the view that it has.
                 let has_view = report
                     .seen
@@ -51,20 +72,24 @@ impl ClusterSnapshot<'_> {
         }
         let mut availability = Availability::new(view, &unavailable, &silent);
         let mut warnings = self.unrecorded_moves();
-        let (refusal, caveat) = (
-            self.connect_refusal(config, on_data_loss),
-            self.caveat(config),
-        );
+        let refusal = connect_error.as_ref().filter(|_| caveat.is_none());
+        let is_up = |node| !silent.contains(&*view.member(node).name);
+        let obstacle = if view.is_confirmed_by(is_up) {
+            connect_error.as_ref().map(|error| Obstacle {
+                reason: format!("a new process cannot connect: {error}"),
+                ends_in: None,
+            })
+        } else {
+            Some(lost_majority(view, &waits, &silent))
+        };
         if !availability.is_stopped() && refusal.is_none() {
             warnings.extend(last_margin(view, unavailable.len(), silent.len()));
         }
         if config.router.failover && !view.target().failover() {
             warnings.push("warning: the configuration has failover = true, but the cluster has it off: apply `ringlock plan failover on`".into());
         }
-        let needs_no_action = self.failover_outlook().will_heal
-            && refusal.is_none()
-            && caveat.is_none()
-            && self.elsewhere.is_empty();
+        let needs_no_action =
+            outlook.will_heal && refusal.is_none() && caveat.is_none() && self.elsewhere.is_empty();
         let is_degraded = self.states().iter().any(|it| it.0.is_degraded())
             || !self.unconfigured().is_empty()
             || refusal.is_some()
@@ -72,7 +97,8 @@ impl ClusterSnapshot<'_> {
             || view.next().is_some()
             || !view.out().is_empty();
         if let Some(refusal) = refusal.filter(|_| !availability.is_stopped()) {
-            availability.summary = refusal;
+            availability.summary =
+                format!("no key can be locked by a new process with this configuration: {refusal}");
         }
         availability.summary.extend(caveat);
         Health {
@@ -80,68 +106,71 @@ impl ClusterSnapshot<'_> {
             warnings,
             needs_no_action,
             is_degraded,
+            connect_error,
+            obstacle,
+            unavailable: waits,
         }
     }
 
-    /// Returns the summary if a member or a setting makes every connect fail.
-    fn connect_refusal(&self, config: &Config, on_data_loss: OnDataLoss) -> Option<String> {
-        let refusal = match self.decision(config) {
-            Decision::Refuse(refusal) => refusal,
-            _ => Refusal::Setup(self.unsafe_setup(config, on_data_loss)?),
-        };
-        let why = match refusal {
-            Refusal::Unusable((name, error)) if error.kind() == NodeErrorKind::Denied => {
-                format!("node {name} denies access")
-            }
-            Refusal::Unusable((name, _)) => format!("node {name} is unsuitable"),
-            Refusal::Mismatch(_, differences) => format!(
-                "it has on_mismatch = \"refuse\", and differs from the cluster: {differences}; make the file match the cluster"
-            ),
-            Refusal::Setup(setup) => format!("{}; {}", setup.problem, setup.remedy),
-            Refusal::Topology(error) => error.to_string(),
-            // The states of the nodes or the caveat show the others.
-            _ => return None,
-        };
+    fn health_without_view(&self, connect_error: Option<String>, caveat: Option<&str>) -> Health {
+        let mut availability = Availability::unknown(self.summary_without_view());
+        availability.summary.extend(caveat);
+        Health {
+            availability,
+            warnings: Vec::new(),
+            needs_no_action: false,
+            is_degraded: true,
+            connect_error,
+            obstacle: Some(Obstacle {
+                reason: "no node is known to serve a view".into(),
+                ends_in: self.bootstrap_ends_in(),
+            }),
+            unavailable: Unavailable::new(),
+        }
+    }
+
+    /// Warns if the view's range of fencing tokens is running out, and the cluster cannot vote for a new one (B16).
+    pub(crate) async fn range_warning(&mut self) -> Option<String> {
+        let view = self.view.clone().filter(|it| !self.poll().can_vote(it))?;
+        let pulses = self.query_all(async |report| {
+            report
+                .seen
+                .as_mut()
+                .ok()?
+                .inspector
+                .pulse(view.id())
+                .await
+                .ok()?
+                .counters
+        });
+        let left = pulses
+            .await
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(|(slot, counter)| {
+                let counting = view.counting(slot);
+                let used = counter.wrapping_sub(counting.base);
+                counting
+                    .needs_renewal(counter)
+                    .then(|| counting.range.size.saturating_sub(used))
+            });
         Some(format!(
-            "no key can be locked by a new process with this configuration: {why}"
+            "warning: the range of fencing tokens cannot be renewed, and some keys can be granted only {} more times: bring back a majority of the nodes",
+            left.min()?.saturating_sub(1)
         ))
     }
 
-    /// Returns the setting for which a process is refused after it has found the view.
-    fn unsafe_setup(&self, config: &Config, on_data_loss: OnDataLoss) -> Option<UnsafeSetup> {
-        let view = self.view.as_ref()?;
-        if !on_data_loss.accepts(view.on_data_loss()) {
-            return Some(UnsafeSetup {
-                problem: "on_data_loss is \"continue\" in the cluster, but not here".into(),
-                remedy: "set it here too if a key may have two holders after a data loss, or else apply `ringlock plan on-data-loss wait`".into(),
-            });
-        }
-        let served = view.target().replicas;
-        let required = config.with_url_settings(view.target().clone()).replicas;
-        if required > served {
-            return Some(UnsafeSetup {
-                problem: format!("replicas is {served} in the cluster and {required} here"),
-                remedy: format!(
-                    "set replicas={served} here, or change the cluster with `ringlock plan`"
-                ),
-            });
-        }
-        let mut config = self.with_cluster_names(config);
-        config.router.init =
-            init_policy::resolve(config.router.init, false).unwrap_or(config.router.init);
-        // Without the members, a list of URLs need not be complete: one is enough to ask for the status.
-        let known = config.knowledge(|_| String::new());
-        known.check_setup(view, &self.poll(), None).err()
-    }
-
-    /// Returns a problem that the share of available keys does not show, to be appended to the summary.
-    fn caveat(&self, config: &Config) -> Option<&'static str> {
+    /// Returns a problem that other lines of `status` explain, to be appended to the summary.
+    fn caveat(&self, config: &Config, error: Option<&Error>) -> Option<&'static str> {
         if is_split(self) {
             return Some(
                 "; the servers belong to more than one cluster, so a key can have two holders",
             );
         }
-        let shortfall = self.shortfall(config);
+        let shortfall = self
+            .shortfall(config)
+            .filter(|_| matches!(error, Some(Error::LessSafe { .. })));
         shortfall.map(|_| "; a router with this configuration cannot connect")
     }
 
@@ -182,4 +211,17 @@ fn last_margin(view: &View, unavailable: usize, silent: usize) -> Option<String>
     (left < all).then(|| {
         format!("warning: only {left} of {all} nodes {what}, so one more failure or restart would stop every key")
     })
+}
+
+/// Describes a cluster whose `silent` nodes leave too few to confirm the view.
+fn lost_majority(view: &View, unavailable: &Unavailable, silent: &BTreeSet<&str>) -> Obstacle {
+    let times: Option<Vec<_>> = silent.iter().map(|&name| unavailable[name].1).collect();
+    Obstacle {
+        reason: format!(
+            "{} of {} nodes are unavailable",
+            unavailable.len(),
+            view.len()
+        ),
+        ends_in: times.and_then(|it| it.into_iter().max()),
+    }
 }

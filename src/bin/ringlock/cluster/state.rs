@@ -23,7 +23,7 @@ use serde::Serialize;
 use crate::cluster::adoption::awaits_view;
 use crate::cluster::conflict::{is_split, view_of_other_cluster};
 use crate::cluster::{ClusterSnapshot, Inspection, Node, ServerReport};
-use crate::output::{DELETE_STATE, printable, span};
+use crate::output::{DELETE_STATE, countdown, printable};
 
 /// The mean delay before a router proposes a readmission.
 const MEAN_PROPOSAL_DELAY: Duration = Duration::from_millis(500);
@@ -316,7 +316,7 @@ impl ClusterSnapshot<'_> {
 
     /// Returns the remaining wait of a bootstrap that has quarantined every member (T2), and possibly
     /// other configured nodes (T10).
-    fn bootstrap_ends_in(&self) -> Option<Duration> {
+    pub(super) fn bootstrap_ends_in(&self) -> Option<Duration> {
         let stored = self.stored_view();
         let is_awaited = |report: &&ServerReport<'_>| {
             self.status(&report.name)
@@ -475,13 +475,13 @@ fn wrong_address(report: &ServerReport<'_>, in_view: &str) -> String {
 fn settling(left: Duration) -> String {
     format!(
         "it is serving again, and renewed leases will be stored on it within {}: do not restart another server until then",
-        span(left)
+        countdown(left)
     )
 }
 
 fn sealed(name: &str, left: Option<Duration>) -> String {
     let expiry = left.map_or_else(String::new, |left| {
-        format!("; any router cancels the seal in {}", span(left))
+        format!("; any router cancels the seal in {}", countdown(left))
     });
     format!(
         "it grants nothing until its server has restarted{expiry}; `ringlock seal --undo {}` cancels it now, if the other serving nodes form a majority",
@@ -496,7 +496,7 @@ fn quarantined(left: Option<Duration>) -> String {
         |left| {
             format!(
                 "{waits} for about {}; then any router readmits it",
-                span(left)
+                countdown(left)
             )
         },
     )

@@ -14,10 +14,10 @@ use ringlock::unstable::node::crowd::MAX_LISTED;
 use ringlock::unstable::node::redis::inspect::{Inspector, Scan};
 use ringlock::unstable::parse_duration;
 use ringlock::{Config, Key, NodeError};
-use ringlock_proto::membership::view::View;
 use serde::Serialize;
 
-use crate::cluster::{Cluster, ClusterSnapshot, State};
+use crate::cluster::{Cluster, ClusterSnapshot, Health, State};
+use crate::config_source::ConfigSource;
 use crate::key_state::{KeyState, subject};
 use crate::key_text::KeyText;
 use crate::lease_row::{Lock, describe, rows};
@@ -30,7 +30,7 @@ use crate::output::{Exit, Failure, Output, printable, span};
 ///
 /// With a custom key_prefix, other clients' locks look like application data, and are only counted.
 ///
-/// Without --key, every node is scanned. If the list may be incomplete, the command says so and
+/// With --key, only that key's nodes are read, and the command says if they cannot grant it. Otherwise every node is scanned. If the list may be incomplete, the command says so and
 /// exits with 8, or with 4 if a node was skipped.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
@@ -104,30 +104,36 @@ struct NoLock {
 pub(crate) async fn run(
     options: &Options,
     config: &Config,
+    source: &ConfigSource,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
     snapshot.check_any()?;
-    output.notes(other_cluster_warning(&snapshot));
+    output.notes(other_cluster_warning(&snapshot).map(|it| source.qualify(&it)));
+    let health = snapshot.health(config, &source.given(config));
     snapshot.remove_retired();
-    output.notes(lost_entry_warnings(&snapshot));
+    let key = options
+        .key
+        .as_ref()
+        .map(|it| Key::new(it.as_bytes()))
+        .transpose();
+    let key = key.map_err(ringlock::Error::from)?;
+    output.notes(lost_entry_warnings(&snapshot, key.as_ref()));
     let Scanned {
         keys,
         mut incomplete,
         mut skipped,
         skipped_entries,
-    } = match &options.key {
-        Some(key) => {
-            let key = Key::new(key.as_bytes()).map_err(ringlock::Error::from)?;
-            Scanned {
-                keys: vec![key],
-                ..Scanned::default()
-            }
-        }
+    } = match key {
+        Some(key) => Scanned {
+            keys: vec![key],
+            ..Scanned::default()
+        },
         None => scan(&mut snapshot, options, output).await,
     };
-    let (locks, states, found) = read(&mut snapshot, &keys, options, &mut incomplete).await;
+    let (locks, states, found) =
+        read(&mut snapshot, &health, &keys, options, &mut incomplete).await;
     if let (None, Some(key)) = (&incomplete, &found.crowded) {
         incomplete = Some(format!(
             "incomplete, truncated at {MAX_LISTED} readers of {}: there may be more",
@@ -140,8 +146,7 @@ pub(crate) async fn run(
         }
     }
     if let Some(view) = &snapshot.view {
-        let key = options.key.as_ref().and(keys.first());
-        skipped.retain(|it| !has_failed_over(view, &it.node, key));
+        skipped.retain(|it| !view.has_no_keys_on(&it.node));
     }
     let no_locks = found.no_locks.iter().map(|(key, index)| NoLock {
         key: KeyText::new(key.as_bytes()),
@@ -157,7 +162,7 @@ pub(crate) async fn run(
         skipped,
         view: snapshot.view.as_ref().map(|view| view.id().to_string()),
     };
-    output.list(&locks, names, |it| human(it, options.sort))?;
+    output.list(&locks, names, |it| human(it, options.sort, source))?;
     if output.is_names() {
         output.notes(notes(&locks));
     }
@@ -171,13 +176,14 @@ pub(crate) async fn run(
 /// Returns the leases to list, the keys to describe below them, and the entries that were read.
 async fn read(
     snapshot: &mut ClusterSnapshot<'_>,
+    health: &Health,
     keys: &[Key],
     options: &Options,
     incomplete: &mut Option<String>,
 ) -> (Vec<Lock>, Vec<KeyState>, LocksView) {
     let limit = options.limit as usize;
     let (states, found) = match (&options.key, options.sort) {
-        (Some(_), _) => snapshot.look_up(&keys[0]).await,
+        (Some(_), _) => snapshot.look_up(&keys[0], health).await,
         (None, Order::Waiters) => {
             let (awaited, error) = most_awaited(snapshot, keys.to_vec(), limit).await;
             if let Some(error) = error {
@@ -185,7 +191,7 @@ async fn read(
                     "incomplete, the wait queues could not be read from {error}"
                 ));
             }
-            snapshot.key_states(&awaited).await
+            snapshot.key_states(&awaited, |_| true, health).await
         }
         (None, order) => {
             let mut found = snapshot.find(keys).await;
@@ -198,7 +204,7 @@ async fn read(
             }
             let subjects = BTreeSet::from_iter(found.all.iter().map(|it| subject(&it.key)));
             let (awaited, _) = most_awaited(snapshot, Vec::from_iter(subjects), limit).await;
-            let (states, _) = snapshot.key_states(&awaited).await;
+            let (states, _) = snapshot.key_states(&awaited, |_| true, health).await;
             return (describe(snapshot, &found).await, states, found);
         }
     };
@@ -223,24 +229,20 @@ async fn most_awaited(
     )
 }
 
-/// Returns whether `key`, or else every key, is served without the node, which is out of service.
-fn has_failed_over(view: &View, node: &str, key: Option<&Key>) -> bool {
-    let Some(key) = key else {
-        return view.has_no_keys_on(node);
-    };
-    let voter = view.index_of(node).and_then(|it| view.place(key).voter(it));
-    view.out().contains(node) && voter.is_none()
-}
-
-/// Warns of members that may have lost the entries of leases that are still valid.
-pub(crate) fn lost_entry_warnings(snapshot: &ClusterSnapshot<'_>) -> Vec<String> {
-    let reports = snapshot.server_reports.iter().zip(snapshot.states());
-    let empty =
-        reports.filter(|(_, (state, _))| matches!(state, State::Absent | State::Quarantined));
-    let warnings = empty.map(|(report, _)| {
+/// Warns of members that may have lost the entries of leases that are still valid: those of `key`, or of any key.
+pub(crate) fn lost_entry_warnings(
+    snapshot: &ClusterSnapshot<'_>,
+    key: Option<&Key>,
+) -> Vec<String> {
+    let (reports, states) = (&snapshot.server_reports, snapshot.states());
+    let nodes = key.map_or_else(|| (0..reports.len()).collect(), |it| snapshot.can_have(it));
+    let empty = nodes
+        .into_iter()
+        .filter(|&it| matches!(states[it].0, State::Absent | State::Quarantined));
+    let warnings = empty.map(|index| {
         format!(
             "warning: node {} is not serving: after a data loss or a promotion there, a holder may still run although its lock is not shown or has been released",
-            printable(report.name.as_bytes())
+            printable(reports[index].name.as_bytes())
         )
     });
     warnings.collect()
@@ -310,7 +312,14 @@ async fn scan(snapshot: &mut ClusterSnapshot<'_>, options: &Options, output: Out
             Some(Ok(scan)) => {
                 is_unfinished |= scan.is_unfinished();
                 is_cut |= scan.is_cut;
-                keys.extend(scan.keys);
+                for key in scan.keys {
+                    snapshot
+                        .sightings
+                        .entry(key.clone())
+                        .or_default()
+                        .push(index);
+                    keys.insert(key);
+                }
             }
             Some(Err(error)) if snapshot.server_reports[index].seen.is_ok() => {
                 skipped.push(snapshot.mark_failed(index, error));
@@ -319,22 +328,13 @@ async fn scan(snapshot: &mut ClusterSnapshot<'_>, options: &Options, output: Out
         }
     }
     is_cut |= keys.len() > limit;
-    let incomplete = match (is_unfinished, is_cut) {
-        (true, _) => Some(format!(
+    let incomplete = if is_unfinished {
+        Some(format!(
             "incomplete, stopped after {}: the servers have more keys to scan; scan longer with --for, or look up one key with --key",
             span(options.time)
-        )),
-        (false, true) => {
-            let raise = if limit < MAX_LIMIT as usize {
-                ", or raise --limit"
-            } else {
-                ""
-            };
-            Some(format!(
-                "incomplete, truncated at {limit} keys: there are more; filter with --prefix{raise}"
-            ))
-        }
-        (false, false) => None,
+        ))
+    } else {
+        is_cut.then(|| truncation_notice(limit))
     };
     Scanned {
         keys: keys.into_iter().take(limit).collect(),
@@ -342,6 +342,15 @@ async fn scan(snapshot: &mut ClusterSnapshot<'_>, options: &Options, output: Out
         skipped,
         skipped_entries,
     }
+}
+
+fn truncation_notice(limit: usize) -> String {
+    let raise = if limit < MAX_LIMIT as usize {
+        ", or raise --limit"
+    } else {
+        ""
+    };
+    format!("incomplete, truncated at {limit} keys: there are more; filter with --prefix{raise}")
 }
 
 /// Runs `search`, and prints a notice on a terminal if it is slow.
@@ -395,7 +404,7 @@ pub(crate) async fn scan_permits(
     scans.await
 }
 
-fn human(locks: &Locks, order: Order) -> String {
+fn human(locks: &Locks, order: Order, source: &ConfigSource) -> String {
     let table = match (locks.locks.is_empty(), locks.skipped.is_empty()) {
         (true, _) if order == Order::Waiters => "no held key with waiters was found".into(),
         (true, true) if locks.is_cut_short => "no lock was found".into(),
@@ -407,19 +416,25 @@ fn human(locks: &Locks, order: Order) -> String {
     };
     let mut text = notes(locks);
     text.push(table);
+    let obstacle = |it: &KeyState| {
+        Some(format!(
+            "{} {}",
+            it.key,
+            source.qualify(&it.obstacle_text()?)
+        ))
+    };
+    text.extend(locks.keys.iter().filter_map(obstacle));
     // A semaphore on a node that was skipped only looks unused.
     let is_known = |key: &&KeyState| locks.skipped.is_empty() || !key.is_unused();
     text.extend(locks.keys.iter().filter(is_known).flat_map(KeyState::lines));
     if locks.locks.iter().any(|lock| lock.remaining_ms.is_none()) {
-        text.push(
-            "a lock without expiry stays until its holder extends or releases it; if its holder is gone: `ringlock release KEY --force`"
-                .into(),
-        );
+        text.push(source.qualify(
+            "a lock without expiry stays until its holder extends or releases it; if its holder is gone: `ringlock release KEY --force`",
+        ));
     }
     for NoLock { key, on } in &locks.no_locks {
-        text.push(format!(
-            "{key} on {on} is not a lock of ringlock: {NO_LOCK}"
-        ));
+        let advice = source.qualify(NO_LOCK);
+        text.push(format!("{key} on {on} is not a lock of ringlock: {advice}"));
     }
     text.join("\n")
 }

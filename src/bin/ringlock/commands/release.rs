@@ -126,7 +126,7 @@ pub(crate) async fn run(
     let mut snapshot = inspect().await?;
     output.notes(locks::other_cluster_warning(&snapshot));
     snapshot.remove_retired();
-    output.notes(locks::lost_entry_warnings(&snapshot));
+    output.notes(locks::lost_entry_warnings(&snapshot, None));
     if options.foreign {
         let inspections = snapshot
             .server_reports
@@ -134,7 +134,7 @@ pub(crate) async fn run(
             .flat_map(|it| &mut it.seen);
         inspections.for_each(|it| it.inspector.include_foreign_locks());
     }
-    let mut found = snapshot.find(std::slice::from_ref(&key)).await;
+    let mut found = snapshot.find_everywhere(&key).await;
     let other_holders = retain_holder(&mut found.all, options.holder.as_deref());
     let entries = entries(&snapshot, &found.all);
     let held = lease_row::describe(&mut snapshot, &found).await;
@@ -301,7 +301,7 @@ async fn delete_recreated(
         taken.any(|known| known.entry.is_of_lease(&holding.entry))
     };
     for round in 1.. {
-        let mut again = snapshot.find(std::slice::from_ref(key)).await.all;
+        let mut again = snapshot.find_everywhere(key).await.all;
         again.retain(is_taken);
         if again.is_empty() || round > MAX_RECHECKS {
             return again.into_iter().flat_map(|holding| holding.on).collect();

@@ -3,6 +3,7 @@
 mod http;
 mod keys;
 mod page;
+mod spelling;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;

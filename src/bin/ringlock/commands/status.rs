@@ -31,7 +31,7 @@ const MAX_SAMPLE_TIME: Duration = Duration::from_secs(60);
 ///
 /// The command exits with 0 only if every node is serving and stores all renewed leases, no change
 /// is in progress, and the configuration lists the cluster's nodes and can connect. A list of URLs
-/// need not have all nodes here.
+/// can connect if it has a majority of the nodes, or init=never.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Sample the servers briefly to find nodes with more than their share of the load, and
@@ -69,6 +69,8 @@ struct Status {
     /// Whether the view is known, and if not, why.
     knowledge: ViewState,
     is_degraded: bool,
+    /// Why a new process with this configuration cannot connect; `null` if it can.
+    connect_error: Option<String>,
     nodes: Vec<Node>,
     /// Members of the view that the configuration does not list.
     unconfigured: Vec<String>,
@@ -85,6 +87,8 @@ struct Status {
     permits: Vec<permits::Semaphore>,
     #[serde(flatten)]
     advice: Advice,
+    /// The warnings and the next steps as text, including those that are not commands.
+    steps: Vec<String>,
     /// The results of `--hot`.
     #[serde(skip_serializing_if = "Option::is_none")]
     hot: Option<hot::Hot>,
@@ -195,23 +199,35 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     let cluster = Cluster::new(config)?;
     let mut snapshot = cluster.snapshot().await?;
-    let nodes = nodes(&snapshot);
+    let mut nodes = nodes(&snapshot);
     let unconfigured = snapshot.unconfigured();
-    let shortfall = shortfall(config, &snapshot);
-    let health = snapshot.health(config, source.on_data_loss(config));
+    let mut shortfall = shortfall(config, &snapshot);
+    let mut health = snapshot.health(config, &source.given(config));
+    health.warnings.extend(snapshot.range_warning().await);
     let meaning = health.availability.human();
     let joint = snapshot.view.as_ref().and_then(Joint::from_view);
     let view = snapshot.view.as_ref().map(|view| view.id());
     let failover = snapshot.view.as_ref().and_then(Failover::from_view);
     let mut advice = snapshot.advice(config);
     let notes = configuration_notes(config, &snapshot, &advice);
-    let steps = [health.warnings, advice.views.clone(), advice.lines()].concat();
-    for command in advice.commands_mut() {
-        *command = source.qualify(command);
+    let notes: Vec<_> = notes.iter().map(|it| source.qualify(it)).collect();
+    let mut steps = [
+        health.warnings.clone(),
+        advice.views.clone(),
+        advice.lines(),
+    ]
+    .concat();
+    let texts = (nodes.iter_mut().flat_map(|it| &mut it.reason))
+        .chain(shortfall.iter_mut().map(|it| &mut it.remedy))
+        .chain(&mut health.connect_error)
+        .chain([&mut health.availability.summary])
+        .chain(&mut steps);
+    for text in texts.chain(advice.commands_mut()) {
+        *text = source.qualify(text);
     }
     let permits = permits::in_use(&mut snapshot).await;
     let hot = if options.hot {
-        Some(hot::observe(&mut snapshot, options.time).await)
+        Some(hot::observe(&mut snapshot, &health, options.time).await)
     } else {
         None
     };
@@ -223,6 +239,7 @@ pub(crate) async fn run(
         on_data_loss: snapshot.view.as_ref().map(View::on_data_loss),
         knowledge: snapshot.view_state(),
         is_degraded: health.is_degraded,
+        connect_error: health.connect_error,
         nodes,
         unconfigured,
         shortfall,
@@ -231,6 +248,7 @@ pub(crate) async fn run(
         failover,
         permits,
         advice,
+        steps,
         hot,
     };
     output.list(
@@ -239,7 +257,7 @@ pub(crate) async fn run(
             let nodes = status.nodes.iter();
             nodes.map(|node| node.node.as_bytes()).collect()
         },
-        |status| source.qualify(&human(status, meaning, &notes, &steps)),
+        |status| human(status, source.qualify(&meaning), &notes),
     )?;
     Ok(if status.is_degraded {
         Exit::Degraded.into()
@@ -357,7 +375,7 @@ fn rows(nodes: &[Node]) -> Table {
 }
 
 /// Formats the status as text, starting with lock availability.
-fn human(status: &Status, meaning: String, notes: &[String], steps: &[String]) -> String {
+fn human(status: &Status, meaning: String, notes: &[String]) -> String {
     let mut text = meaning;
     if let Some(view) = &status.view {
         let word = if status.joint.is_some() {
@@ -394,7 +412,10 @@ fn human(status: &Status, meaning: String, notes: &[String], steps: &[String]) -
     }
 
     text += &status.hot.as_ref().map_or_else(String::new, hot::human);
-    steps.iter().fold(text, |text, step| text + "\n" + step)
+    status
+        .steps
+        .iter()
+        .fold(text, |text, step| text + "\n" + step)
 }
 
 fn mebibytes(bytes: u64) -> String {

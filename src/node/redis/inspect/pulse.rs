@@ -38,7 +38,7 @@ pub struct Pulse {
 }
 
 /// The SCAN cursor at which the next sample continues.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor(Vec<u8>);
 
 impl Default for Cursor {

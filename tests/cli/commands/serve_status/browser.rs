@@ -5,14 +5,17 @@ use std::net::TcpStream;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use ringlock_test_support::wait_until;
+use ringlock_test_support::edition::Edition;
+use ringlock_test_support::sentinel::Sentinel;
+use ringlock_test_support::{RedisCluster, RedisServer, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::Site;
 use crate::support::crowd::{Crowd, LONG_KEYS};
-use crate::support::testbed::until;
+use crate::support::servers::fill;
+use crate::support::testbed::{Job, TOKEN, Testbed, WAIT, until};
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -146,10 +149,16 @@ impl Browser {
 #[test]
 #[ignore = "needs Chromium and nginx: scripts/browser.sh"]
 fn the_page_in_a_browser() {
+    let mut browser = Browser::start();
+    a_busy_cluster(&mut browser);
+    an_outage(&mut browser);
+    other_ways_to_a_server(&mut browser);
+}
+
+fn a_busy_cluster(browser: &mut Browser) {
     let crowd = Crowd::start();
     let site = Site::open(&crowd.testbed, &["127.0.0.1:0"]);
     let (_nginx, url) = proxy(&site);
-    let mut browser = Browser::start();
     // A browser has six connections to one server.
     for _ in 0..7 {
         browser.open_tab(&url);
@@ -173,6 +182,8 @@ fn the_page_in_a_browser() {
         texts.iter().for_each(|text| browser.shows("#found", text));
     }
 
+    waiters_and_odd_keys(browser, &crowd.testbed);
+
     for width in [320, 390] {
         let screen = json!({"width": width, "height": 600, "deviceScaleFactor": 1, "mobile": true});
         browser.call("Emulation.setDeviceMetricsOverride", screen);
@@ -195,4 +206,117 @@ fn the_page_in_a_browser() {
     browser.expect(warns);
     let _site = Site::open(&crowd.testbed, &[&address]);
     browser.expect(&format!("{is_live} && window.isSamePage"));
+}
+
+fn waiters_and_odd_keys(browser: &mut Browser, testbed: &Testbed) {
+    let row = |key: &str| {
+        format!(
+            "[...document.querySelectorAll('#keys tr')].find(it => it.innerText.startsWith({}))",
+            json!(key)
+        )
+    };
+    browser.expect(&format!("{}.cells[1].innerText == '2'", row("rates")));
+    browser.expect(&format!(
+        "{}.cells[0].innerText.includes('semaphore')",
+        row("api/bank")
+    ));
+
+    // A newer view does not restart the waiting time.
+    browser.search("api/bank");
+    let waited =
+        r"Number(document.querySelector('#found').innerText.match(/has waited (\d+)s/)[1])";
+    browser.expect(&format!("{waited} >= 3"));
+    let before = browser.run(waited).as_u64().unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let config = ringlock::Config::load(testbed.file()).unwrap();
+    let add = async {
+        ringlock::Router::connect(config)
+            .await?
+            .ensure_permits("other/", 1)
+            .await
+    };
+    runtime.block_on(add).unwrap();
+    wait_until(PAGE_TIMEOUT, "the waiter has waited on", || {
+        let now = browser.run(waited).as_u64().unwrap_or(before);
+        assert!(now >= before, "{now} after {before}");
+        now > before + 7
+    });
+
+    for (key, spelled) in [
+        (&b"a  b "[..], r"a\x20 b\x20"),
+        (b"line\nbreak", r"line\nbreak"),
+        (b"bin\xff", r"bin\xff"),
+    ] {
+        (0..3).for_each(|node| testbed.set(node, key, TOKEN, 600_000));
+        browser.shows("#keys", spelled);
+        browser.search(spelled);
+        browser.shows("#found", "web-1:42");
+    }
+}
+
+/// Node b is dead and fails over, and node c is full.
+fn an_outage(browser: &mut Browser) {
+    let mut testbed = Testbed::with_times(5, 5, 1, "failover = true");
+    let key_of = |node: &str| {
+        let is_there = |key: &String| {
+            testbed.run(&["locks", "--json", "--key", key]).json()["keys"][0]["nodes"][0] == node
+        };
+        (0..).map(|it| format!("k{it}")).find(is_there).unwrap()
+    };
+    let [a, b, c] = ["a", "b", "c"].map(key_of);
+    testbed.set(0, &a, TOKEN, 600_000);
+    let site = Site::open(&testbed, &["127.0.0.1:0"]);
+    browser.open_tab(&format!("http://{}/", site.address));
+    let phone = json!({"width": 390, "height": 600, "deviceScaleFactor": 1, "mobile": true});
+    browser.call("Emulation.setDeviceMetricsOverride", phone);
+    testbed.servers[1].kill();
+    browser.search(&b);
+    browser.shows("#found", "cannot be locked for about ");
+    browser.shows("#countdown", "in about ");
+    browser.shows("#advice", "next:");
+    browser.expect("document.querySelector('#found .bad').getBoundingClientRect().bottom < 600");
+    browser.expect("!document.body.innerText.includes('`')");
+    browser.search(&c);
+    browser.shows("#found", "It is free");
+    browser.expect("!document.querySelector('#found').innerText.includes('skipped')");
+    fill(&testbed.servers[2]);
+    browser.shows("#found", "node c is refusing");
+}
+
+fn other_ways_to_a_server(browser: &mut Browser) {
+    let directory = TempDir::new().unwrap();
+    let identity = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap();
+    let [certificate, key] =
+        ["server.pem", "server.key"].map(|it| directory.path().join(it).display().to_string());
+    std::fs::write(&certificate, identity.cert.pem()).unwrap();
+    std::fs::write(&key, identity.signing_key.serialize_pem()).unwrap();
+    let files = [
+        "--tls-cert-file",
+        &certificate,
+        "--tls-key-file",
+        &key,
+        "--tls-auth-clients",
+        "no",
+    ];
+    let (_secure, secure_port) = RedisServer::start_on_tls(&files);
+    let (_primary, port) = RedisServer::start_on_tcp(&[]);
+    let sentinel = Sentinel::start(port, 1, None, &[]);
+    let cluster = RedisCluster::start(Edition::System);
+    for (url, more) in [
+        (
+            format!("rediss://127.0.0.1:{secure_port}"),
+            format!("[tls]\nca = \"{certificate}\""),
+        ),
+        (sentinel.url(), String::new()),
+        (cluster.url("a"), String::new()),
+    ] {
+        let testbed = Testbed::from_servers(Vec::new(), 1);
+        testbed.configure(&[url], 1, &more);
+        let options = ["--ttl", "20s", "--label", "worker:7", "job"];
+        let _job = Job::start(&testbed, &options, &format!("echo; {WAIT}"));
+        let site = Site::open(&testbed, &["127.0.0.1:0"]);
+        browser.open_tab(&format!("http://{}/", site.address));
+        browser.search("job");
+        browser.shows("#found", "worker:7");
+    }
 }

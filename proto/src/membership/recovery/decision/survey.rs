@@ -30,6 +30,11 @@ impl Survey {
         self.polls.insert(group, poll);
     }
 
+    /// Returns the poll of `group`, if the decision has asked for it.
+    pub fn get(&self, group: Group) -> Option<&Poll> {
+        self.polls.get(&group).map(|it| &**it)
+    }
+
     /// Answers a [`Query::Aliases`] if no address has changed. Both addresses of the members
     /// `with_two_routes` lead to one server.
     pub fn set_verified(

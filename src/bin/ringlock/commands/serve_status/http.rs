@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::keys::Search;
 use super::page::Content;
+use super::spelling;
 use crate::overview::{LookedUp, Lookup};
 
 /// The maximum number of concurrent connections.
@@ -171,8 +172,17 @@ impl Site {
         let name = Some(parameter(uri, "key")).filter(|it| !it.is_empty())?;
         let look_up = async {
             let (sender, answer) = oneshot::channel();
-            let key = Key::new(&*name).map_err(|error| error.to_string())?;
-            _ = self.lookups.try_send((key, sender));
+            // A visitor may have typed the key as the page spells it, or as it is.
+            let mut keys = Vec::from_iter(
+                [spelling::read(&name), name.clone()]
+                    .into_iter()
+                    .flat_map(Key::new),
+            );
+            keys.dedup();
+            if let (true, Err(error)) = (keys.is_empty(), Key::new(&*name)) {
+                return Err(error.to_string());
+            }
+            _ = self.lookups.try_send((keys, sender));
             let answer = tokio::time::timeout(LOOKUP_TIMEOUT, answer).await;
             answer
                 .ok()

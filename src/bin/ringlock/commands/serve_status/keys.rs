@@ -3,8 +3,8 @@
 use maud::{Html, html};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
+use super::spelling::spell;
 use crate::key_state::KeyState;
-use crate::output::printable;
 use crate::overview::figures::{age, left};
 use crate::overview::{LookedUp, Overview};
 
@@ -14,20 +14,33 @@ pub(super) struct Search {
     pub(super) found: LookedUp,
 }
 
+/// Renders a text of the CLI, in which commands are in backticks.
+pub(super) fn prose(text: &str) -> Html {
+    html! { @for (index, part) in text.split('`').enumerate() {
+        @if index % 2 == 1 { code { (part) } } @else { (part) }
+    } }
+}
+
 pub(super) fn search_result(search: &Search) -> Html {
     let LookedUp { states, problems } = &search.found;
     html! {
         section #found {
-            h2 { (printable(&search.name)) }
-            @for problem in problems { p.waits { (problem) } }
+            @if states.is_empty() { h2 { (spell(&search.name)) } }
             @for state in states {
+                h2 { (spell(state.key.as_bytes())) (kind(state)) }
+                @if let Some(text) = state.obstacle_text() { p.bad { "It " (prose(&text)) } }
+                @else if state.is_lockable && state.holders.is_empty() { p.well { "Nobody holds it. It is free." } }
                 @if !state.holders.is_empty() { (holders(state)) }
-                @else if problems.is_empty() { p { "Nobody holds it." } }
                 @for line in state.lines() { p.line { (line) } }
                 p.note { "Nodes: " (state.nodes.join(", ")) }
             }
+            @for problem in problems { p.waits { (prose(problem)) } }
         }
     }
+}
+
+fn kind(state: &KeyState) -> Html {
+    html! { @if state.permits.is_some() { " " span.note { "semaphore" } } }
 }
 
 fn holders(state: &KeyState) -> Html {
@@ -52,7 +65,7 @@ fn holders(state: &KeyState) -> Html {
 pub(super) fn sample(overview: &Overview) -> Html {
     html! {
         h2 { "Keys" }
-        @for problem in &overview.key_problems { p.waits { "Keys could not be read from " (problem) } }
+        @for problem in &overview.key_problems { p.waits { "Keys could not be read from " (prose(problem)) } }
         @if !overview.keys.is_empty() {
             table #keys {
                 thead { tr {
@@ -67,13 +80,16 @@ pub(super) fn sample(overview: &Overview) -> Html {
                     @let waiting = key.state.waiting.len();
                     tr {
                         th scope="row" {
-                            a href={ "?key=" (percent_encode(key.key.as_bytes(), NON_ALPHANUMERIC)) } { (key.key) }
+                            a href={ "?key=" (percent_encode(key.key.as_bytes(), NON_ALPHANUMERIC)) } { (spell(key.key.as_bytes())) }
+                            (kind(&key.state))
                         }
-                        td.number.waits[waiting > 0] data-head="waiting" { (waiting) }
+                        td.number.waits[waiting > 0] data-head="waiting" {
+                            @if waiting == 0 && key.state.queue_error.is_some() { "-" } @else { (waiting) }
+                        }
                         td.number data-head="held" { (age(key.state.held_ms())) }
                         td data-head="holder" { (key.state.holder_text()) }
                         td.number data-head="changes" { (key.changes) }
-                        td data-head="on" { (key.state.nodes.join(", ")) }
+                        td data-head="on" { (key.state.holding_nodes().join(", ")) }
                     }
                 } }
             }

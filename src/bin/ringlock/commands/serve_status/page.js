@@ -16,16 +16,15 @@ function patch(old, fresh) {
 }
 
 const main = () => document.querySelector("main");
-const every = Number(main().dataset.every);
-// A poll of the nodes may wait for a server that does not answer.
-const staleAfter = 2 * every + 3000;
+const every = () => Number(main().dataset.every);
 let polledAt = Date.now() - main().dataset.age;
 
 function showAge() {
   const age = Date.now() - polledAt;
   const seconds = Math.round(age / 1000);
   const text = seconds < 120 ? `${seconds} s` : `${Math.round(seconds / 60)} min`;
-  const isStale = age > staleAfter;
+  // A poll of the nodes may wait for a server that does not answer.
+  const isStale = age > 2 * every() + 3000;
   document.body.className = isStale ? "stale" : "live";
   document.getElementById("age").textContent = `Read ${text} ago`;
   const warning = isStale ? "This page is out of date: serve-status is not answering, or is waiting for a server." : "";
@@ -53,7 +52,7 @@ async function follow() {
   // A failure shows as the age of the data.
   await refresh().catch(() => {});
   showAge();
-  setTimeout(follow, Math.min(every, 2000));
+  setTimeout(follow, Math.min(every(), 2000));
 }
 
 follow();

@@ -7,9 +7,11 @@ use hyper::body::Bytes;
 use maud::{DOCTYPE, Html, html};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::keys::{self, Search};
+use super::keys::{self, Search, prose};
+use super::spelling::spell;
 use crate::cluster::State;
 use crate::commands::ring::plot::{CENTER, STROKE, color, outlines};
+use crate::output::countdown;
 use crate::overview::figures::{count, left, milliseconds, percent};
 use crate::overview::{Change, Node, Overview};
 
@@ -49,7 +51,15 @@ impl Content {
     }
 
     pub(super) fn page(&self, search: Option<&Search>) -> String {
-        let name = search.map(|it| String::from_utf8_lossy(&it.name));
+        // A field cannot hold every key, but it can hold its spelling.
+        let name = search.map(|it| {
+            spell(
+                it.found
+                    .states
+                    .first()
+                    .map_or(&it.name, |it| it.key.as_bytes()),
+            )
+        });
         let page = html! {
             (DOCTYPE)
             html lang="en" {
@@ -91,6 +101,7 @@ impl Content {
                 @if let Some(overview) = &self.overview {
                     (verdict(overview))
                     div { @if let Some(search) = search { (keys::search_result(search)) } }
+                    (advice(overview))
                     div { @if let Some(change) = &overview.change { (change_section(change)) } }
                     section.ring {
                         @if known_ring == self.ring_id.as_bytes() && overview.served.is_some() { svg #ring {} } @else { (self.ring) }
@@ -101,6 +112,7 @@ impl Content {
                     section {
                         (nodes_table(overview))
                         p.note { (overview.view_summary()) }
+                        p.note { "Share is the node's part of all attempts, and ring share its part of the keys. Awaited counts the keys that routers watch for a release." }
                     }
                     section { (keys::sample(overview)) }
                 } @else {
@@ -111,27 +123,28 @@ impl Content {
     }
 }
 
-/// Renders what `status` says above and below its table.
 fn verdict(overview: &Overview) -> Html {
-    let are_all_serving = overview
-        .nodes
-        .iter()
-        .all(|node| node.state.serves() || node.state == State::Pending);
-    let class = match overview.is_degraded {
-        false => "well",
-        true if are_all_serving && overview.change.is_some() => "waits",
-        true => "bad",
+    let class = match (overview.is_blocked, overview.is_degraded) {
+        (true, _) => "bad",
+        (false, true) => "waits",
+        (false, false) => "well",
     };
     html! {
         div #verdict {
-            p #summary class=(class) { (overview.summary) }
-            @for warning in &overview.warnings { p.waits { (warning) } }
-            @for line in &overview.advice {
-                // Commands are in backticks.
-                p { @for (index, part) in line.split('`').enumerate() {
-                    @if index % 2 == 1 { code { (part) } } @else { (part) }
-                } }
+            p #summary class=(class) { (prose(&overview.summary)) }
+            @if let Some(left) = overview.ready_in_ms {
+                p #countdown { "All keys can be locked again in about " (countdown(Duration::from_millis(left))) "." }
             }
+        }
+    }
+}
+
+/// Renders what `status` says below its table.
+fn advice(overview: &Overview) -> Html {
+    html! {
+        div #advice {
+            @for warning in &overview.warnings { p.waits { (prose(warning)) } }
+            @for line in &overview.advice { p { (prose(line)) } }
         }
     }
 }
@@ -142,7 +155,7 @@ fn change_section(change: &Change) -> Html {
             h2 { "Change since epoch " (change.joint.since) }
             ul { @for line in &change.joint.changes { li { (line) } } }
             p {
-                (change.stage)
+                (prose(&change.stage))
                 @if change.remaining_ms.is_some() { ", " (left(change.remaining_ms)) " at most" }
             }
             @if let Some(progress) = change.progress {
@@ -232,7 +245,7 @@ fn nodes_table(overview: &Overview) -> Html {
                     td.number data-head="cpu" { (percent(node.load.cpu)) }
                 }
                 @if let Some(reason) = &node.reason {
-                    tr.reason { td colspan="10" { (reason) } }
+                    tr.reason { td colspan="10" { (prose(reason)) } }
                 }
             } }
         }

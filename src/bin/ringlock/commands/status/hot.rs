@@ -10,7 +10,7 @@ use ringlock_proto::node::message::FenceCounterId;
 use ringlock_ring::fraction;
 use serde::Serialize;
 
-use crate::cluster::ClusterSnapshot;
+use crate::cluster::{ClusterSnapshot, Health};
 use crate::followed_keys::{FollowedKey, FollowedKeys};
 use crate::output::{or_dash, span};
 use crate::overview::figures::age;
@@ -84,7 +84,11 @@ struct HottestArc {
 pub(crate) type TimedPulse = Option<(Instant, Pulse)>;
 
 /// Observes the servers for `time`.
-pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) -> Hot {
+pub(super) async fn observe(
+    snapshot: &mut ClusterSnapshot<'_>,
+    health: &Health,
+    time: Duration,
+) -> Hot {
     let names: Vec<String> = snapshot
         .server_reports
         .iter()
@@ -100,7 +104,7 @@ pub(super) async fn observe(snapshot: &mut ClusterSnapshot<'_>, time: Duration) 
     let looks = looks.clamp(2, MAX_POLLS);
     let mut keys = FollowedKeys::new(MAX_FOLLOWED_KEYS);
     for poll in 0..looks {
-        keys.poll(snapshot).await;
+        keys.poll(snapshot, health).await;
         let next = began + time * (poll + 1) / looks;
         tokio::time::sleep(next.saturating_duration_since(Instant::now())).await;
     }

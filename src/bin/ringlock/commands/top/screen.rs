@@ -467,6 +467,8 @@ mod tests {
             progress: Some(0.6),
         };
         let overview = Overview {
+            ready_in_ms: None,
+            is_blocked: false,
             summary: "33.3 % of the keys cannot be locked: 1 of 3 nodes is unavailable".into(),
             time: String::new(),
             is_degraded: true,
