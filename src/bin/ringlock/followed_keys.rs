@@ -15,9 +15,11 @@ use crate::key_text::KeyText;
 use crate::locks_view::{LockView, LocksView};
 use crate::output::printable;
 
-/// Beyond a full sample, this many keys are tracked on trial, for two polls. One whose holder changes then
-/// replaces a quiet key. The others are not reported, so that the sample changes only if a lock does.
-const MAX_TRIALS: usize = 8;
+/// When the sample is full, each poll replaces this many keys whose holder has not changed.
+const REPLACED_PER_POLL: usize = 16;
+
+/// This many of those quiet keys are never replaced, so that the status page has rows that stay.
+const KEPT_KEYS: usize = 32;
 
 /// A key is replaced after being free for this many consecutive polls, unless it is known to change
 /// holders.
@@ -49,6 +51,9 @@ pub(crate) struct FollowedKey {
     pub(crate) remaining_ms: Option<u64>,
     /// The key at the last poll.
     pub(crate) state: KeyState,
+    /// Whether the key is quiet, and will soon be replaced although it may still be locked.
+    #[serde(skip)]
+    pub(crate) is_passing: bool,
 }
 
 #[derive(Default)]
@@ -56,7 +61,6 @@ struct Trace {
     report: FollowedKey,
     /// The lease that was found last.
     last: Option<Entry>,
-    is_on_trial: bool,
     /// Whether the scan of this poll has found its wait queue.
     has_queue: bool,
     poll_count: u32,
@@ -71,6 +75,8 @@ pub(crate) struct FollowedKeys {
     /// The maximum number of tracked keys.
     most: usize,
     traces: BTreeMap<Key, Trace>,
+    /// Whether there are more locks than the sample can have.
+    is_rotating: bool,
     /// The total number of keys tracked so far.
     pub(crate) total: usize,
     /// Each node's scan cursor for the next sample.
@@ -84,6 +90,7 @@ impl FollowedKeys {
         Self {
             most: max,
             traces: BTreeMap::new(),
+            is_rotating: false,
             total: 0,
             cursors: BTreeMap::new(),
             problems: Vec::new(),
@@ -94,7 +101,7 @@ impl FollowedKeys {
     pub(crate) async fn poll(&mut self, snapshot: &mut ClusterSnapshot<'_>, health: &Health) {
         self.make_room();
         self.problems.clear();
-        let total = self.most + MAX_TRIALS + MAX_AWAITED_KEYS;
+        let total = self.most + MAX_AWAITED_KEYS;
         let has_all_queues = self.sample(snapshot, KeyKind::Queues, total).await;
         if snapshot
             .view
@@ -109,8 +116,9 @@ impl FollowedKeys {
             )
             .await;
         }
-        self.sample(snapshot, KeyKind::Locks, self.most + MAX_TRIALS)
-            .await;
+        let has_all_locks = self.sample(snapshot, KeyKind::Locks, self.most).await;
+        self.is_rotating &= !has_all_locks && self.traces.len() > self.most / 2;
+        self.is_rotating |= self.traces.len() >= self.most;
         let keys: Vec<Key> = self.traces.keys().cloned().collect();
         let may_have_queue = |key: &Key| !has_all_queues || self.traces[key].has_queue;
         let (states, found) = snapshot.key_states(&keys, may_have_queue, health).await;
@@ -123,8 +131,8 @@ impl FollowedKeys {
         let name = |&index: &usize| reports[index].name.clone();
         for ((key, trace), state) in self.traces.iter_mut().zip(states) {
             trace.report.key = KeyText::new(key.route());
-            trace.report.state = state;
             trace.has_queue = false;
+            trace.report.state = state;
             let lock = main_lock(&found, key);
             trace.record(lock);
             if let Some(lock) = lock {
@@ -138,20 +146,24 @@ impl FollowedKeys {
             let is_free = trace.locked.trailing_zeros() >= MAX_FREE_POLLS;
             trace.changed != 0 || trace.poll_count < MAX_FREE_POLLS || !is_free
         });
-        self.traces
-            .retain(|_, it| !it.is_on_trial || it.poll_count < 2);
-        let excess = self.settled().saturating_sub(self.most);
-        let quiet = self
-            .traces
-            .iter()
-            .filter(|(_, it)| !it.is_on_trial && it.is_quiet());
-        let quiet: Vec<Key> = quiet.take(excess).map(|it| it.0.clone()).collect();
-        quiet.iter().for_each(|key| _ = self.traces.remove(key));
+        if self.traces.len() < self.most {
+            return;
+        }
+        for key in self.replaceable().iter().take(REPLACED_PER_POLL) {
+            self.traces.remove(key);
+        }
     }
 
-    /// Returns the number of keys that are not on trial.
-    fn settled(&self) -> usize {
-        self.traces.values().filter(|it| !it.is_on_trial).count()
+    /// Returns the quiet keys that are not kept, oldest first.
+    fn replaceable(&self) -> Vec<Key> {
+        let is_quiet = |trace: &Trace| trace.changed == 0 && trace.report.state.waiting.is_empty();
+        let mut quiet = Vec::from_iter(self.traces.iter().filter(|it| is_quiet(it.1)));
+        quiet.sort_by_key(|(_, trace)| Reverse(trace.poll_count));
+        quiet
+            .iter()
+            .skip(KEPT_KEYS)
+            .map(|it| it.0.clone())
+            .collect()
     }
 
     /// Fills the sample up to `total` keys, with the same number of a `kind` from each node. Returns
@@ -201,12 +213,7 @@ impl FollowedKeys {
                     is_complete = false;
                     break;
                 }
-                let is_on_trial = self.settled() >= self.most;
-                let trace = self.traces.entry(key).or_insert_with(|| Trace {
-                    is_on_trial,
-                    ..Trace::default()
-                });
-                trace.has_queue |= kind == KeyKind::Queues;
+                self.traces.entry(key).or_default().has_queue |= kind == KeyKind::Queues;
             }
             self.total += self.traces.len() - before;
         }
@@ -224,12 +231,12 @@ impl FollowedKeys {
 
     /// Returns each key's statistics: first by waiters, then by holder changes, then by age.
     pub(crate) fn reports(&self) -> Vec<FollowedKey> {
-        let mut reports: Vec<FollowedKey> = self
-            .traces
-            .values()
-            .filter(|trace| !trace.is_on_trial)
-            .map(|trace| trace.report.clone())
-            .collect();
+        let replaceable = self.replaceable();
+        let report = |(key, trace): (_, &Trace)| FollowedKey {
+            is_passing: self.is_rotating && replaceable.contains(key),
+            ..trace.report.clone()
+        };
+        let mut reports = Vec::from_iter(self.traces.iter().map(report));
         // The sort is stable, so ties stay in name order.
         reports.sort_by_key(|key| {
             Reverse((
@@ -250,10 +257,6 @@ fn main_lock<'a>(found: &'a LocksView, key: &Key) -> Option<&'a LockView> {
 }
 
 impl Trace {
-    fn is_quiet(&self) -> bool {
-        self.changed == 0 && self.report.state.waiting.is_empty()
-    }
-
     fn record(&mut self, lock: Option<&LockView>) {
         self.poll_count += 1;
         self.locked <<= 1;
@@ -277,6 +280,5 @@ impl Trace {
         }
         report.changes = self.changed.count_ones();
         report.seen = self.locked.count_ones();
-        self.is_on_trial &= self.is_quiet();
     }
 }

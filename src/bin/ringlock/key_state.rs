@@ -26,7 +26,8 @@ pub(crate) struct KeyState {
     pub(crate) key: KeyText,
     /// The key's replicas according to the view.
     pub(crate) nodes: Vec<String>,
-    /// Whether a new process with this configuration would get the lock, or a permit, at once.
+    /// Whether a new process with this configuration would get the lock, or a permit, at once. False if
+    /// the key could not be read.
     pub(crate) is_lockable: bool,
     /// Why it would not get even a free key; `null` if it would.
     pub(crate) obstacle: Option<String>,
@@ -130,13 +131,14 @@ impl ClusterSnapshot<'_> {
         let is_free = |key: &Key, able: VoterSet| {
             self.place(key).is_some_and(|place| {
                 let held = place.voters(|node| taken.get(key).is_some_and(|it| it.contains(&node)));
-                place.placement.judge(held, able.minus(held)) == KeyVerdict::Free
+                let unread = place.voters(|node| self.server_reports[node].seen.is_err());
+                place.placement.judge(held, able.minus(held).minus(unread)) == KeyVerdict::Free
             })
         };
         let states = subjects.iter().zip(limits).map(|(key, permits)| {
             let queue = queues.remove(key).unwrap_or_default();
             let own = std::iter::from_fn(|| leases.next_if(|it| subject(&it.0.key) == *key));
-            let (obstacle, able) = self.obstacle(key, health, &found.skipped);
+            let (obstacle, able) = self.obstacle(key, health);
             KeyState {
                 key: KeyText::new(key.route()),
                 nodes: self.place(key).map(|it| it.names()).unwrap_or_default(),
@@ -157,7 +159,7 @@ impl ClusterSnapshot<'_> {
         &mut self,
         subjects: &[Key],
     ) -> (Vec<Vec<KeyWaiter>>, Option<String>) {
-        let nodes: Vec<_> = subjects.iter().map(|it| self.can_have(it)).collect();
+        let nodes = self.can_have(subjects);
         let read = async |node: &mut Inspector<'_>, keys: &[Key]| node.waiters(keys).await;
         let (answers, failures) = self.ask_about(subjects, &nodes, read).await;
         // A waiter that has moved to another node may have left its old place behind.

@@ -7,7 +7,7 @@ use ringlock::unstable::node::crowd::MAX_LISTED;
 use ringlock::unstable::node::redis::inspect::{Entry, Found, Inspector};
 use ringlock::{Key, NodeError};
 use ringlock_proto::membership::view::View;
-use ringlock_proto::node::message::FenceCounterId;
+use ringlock_proto::node::message::{FenceCounterId, NodeState};
 use ringlock_proto::quorum::{Placement, Voter, VoterSet};
 use ringlock_ring::NodeIndex;
 use serde::Serialize;
@@ -45,7 +45,7 @@ pub(crate) struct LocksView {
 impl ClusterSnapshot<'_> {
     /// Reads each of `keys` from the nodes that [can have](Self::can_have) it.
     pub(crate) async fn find(&mut self, keys: &[Key]) -> LocksView {
-        let nodes = keys.iter().map(|key| self.can_have(key)).collect();
+        let nodes = self.can_have(keys);
         self.find_on(keys, nodes).await
     }
 
@@ -55,21 +55,37 @@ impl ClusterSnapshot<'_> {
         self.find_on(std::slice::from_ref(key), nodes).await
     }
 
-    /// Returns the indexes of the reports of the key's replicas, and of the nodes on which a scan has seen it. Without a
-    /// view, that is every node.
-    pub(crate) fn can_have(&self, key: &Key) -> Vec<usize> {
-        let Some(place) = self.place(key) else {
-            return (0..self.server_reports.len()).collect();
+    /// Returns for each key the indexes of the reports of its replicas, and of the nodes on which a scan has seen it.
+    /// Where the view or a node's identity is in doubt, that is every node.
+    pub(crate) fn can_have(&self, keys: &[Key]) -> Vec<Vec<usize>> {
+        let is_certain = self.is_view_confirmed() && !self.has_foreign_node();
+        let nodes = |key| {
+            let Some(place) = self.place(key).filter(|_| is_certain) else {
+                return (0..self.server_reports.len()).collect();
+            };
+            let replicas = place
+                .placement
+                .voters()
+                .iter()
+                .filter_map(|it| place.index(it));
+            let seen = self.sightings.get(key).into_iter().flatten().copied();
+            Vec::from_iter(BTreeSet::from_iter(replicas.chain(seen)))
         };
-        let replicas = place
-            .placement
-            .voters()
-            .iter()
-            .filter_map(|it| place.index(it));
-        let seen = self.sightings.get(key).into_iter().flatten().copied();
-        BTreeSet::from_iter(replicas.chain(seen))
-            .into_iter()
-            .collect()
+        keys.iter().map(nodes).collect()
+    }
+
+    /// Returns true if so many nodes serve the view that no later one can be in use.
+    fn is_view_confirmed(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| {
+            view.is_confirmed_by(|node| {
+                let status = self.status(&view.member(node).name);
+                status.is_some_and(|it| matches!(it.standing(), NodeState::Serving(_)))
+            })
+        })
+    }
+
+    fn has_foreign_node(&self) -> bool {
+        self.states().iter().any(|it| it.0 == State::Foreign)
     }
 
     /// Asks each node about those of `items` that list it in `nodes`. Returns each item's answers with their nodes, and the

@@ -40,7 +40,7 @@ const MAX_FOLLOWED_KEYS: usize = 128;
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct PollOptions {
     /// The polling interval, from 500ms to 1m. Each poll costs a server about 20 commands, up to 60 short
-    /// scans, and a few cheap reads for each of up to 168 tracked keys.
+    /// scans, and a few cheap reads for each of up to 160 tracked keys.
     #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = parse_interval)]
     pub(crate) every: Duration,
 }

@@ -206,6 +206,40 @@ fn locks_are_chosen_by_key_and_prefix_and_cut_short() {
 }
 
 #[test]
+fn a_key_is_read_on_every_node_if_its_place_is_in_doubt() {
+    let mut testbed = Testbed::new(3, 1);
+    testbed.init();
+    let (key, mut urls) = (testbed.key_of("a"), testbed.urls());
+    let lookup = ["locks", "--key", &key];
+    testbed.set(0, &key, TOKEN, 60_000);
+    urls.swap(0, 1);
+    testbed.configure(&urls, 1, "");
+    let (human, json) = testbed.both(&lookup, 0);
+    assert!(human.contains("web-1:42"), "{human}");
+    assert!(json["keys"][0]["obstacle"].is_string(), "{json}");
+    testbed.configure(&testbed.urls(), 1, "");
+    testbed.servers[1].kill();
+    assert_eq!(testbed.run(&lookup).code, 0, "b cannot have the key");
+    // The two may have gone on without a.
+    testbed.servers[2].kill();
+    assert_eq!(testbed.run(&lookup).code, 4);
+}
+
+#[test]
+fn a_key_is_lockable_once_a_connect_would_readmit_its_node() {
+    let mut testbed = Testbed::short(3, 3, 1);
+    let key = testbed.key_of("a");
+    testbed.servers[0].restart();
+    let exec = ["exec", "-n", &key, "--ttl", "1s", "--", "true"];
+    assert_ne!(testbed.run(&exec).code, 0);
+    until("the quarantine is over", || {
+        testbed.run(&["locks", "--key", &key, "--json"]).json()["keys"][0]["is_lockable"] == true
+    });
+    let run = testbed.run(&exec);
+    assert_eq!(run.code, 0, "{run:?}");
+}
+
+#[test]
 fn locks_of_a_quorum_are_counted_by_token() {
     let mut testbed = Testbed::new(3, 3);
     testbed.init();

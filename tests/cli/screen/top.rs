@@ -156,6 +156,20 @@ fn polling_cost_is_bounded() {
 }
 
 #[test]
+fn it_notices_a_new_password_although_its_connection_stays_open() {
+    let testbed = Testbed::new(1, 1);
+    testbed.init();
+    let mut top_process = TopProcess::begin(&testbed);
+    top_process.until("all is well", |look| look["is_degraded"] == false);
+    let mut set = redis::cmd("CONFIG");
+    set.arg(&["SET", "requirepass", "new"]);
+    set.exec(&mut testbed.servers[0].client()).unwrap();
+    top_process.until("it is refused", |look| {
+        look["nodes"][0]["state"] == "denied"
+    });
+}
+
+#[test]
 fn it_follows_a_change_of_membership() {
     let testbed = Testbed::short(3, 3, 1);
     let mut top_process = TopProcess::begin(&testbed);

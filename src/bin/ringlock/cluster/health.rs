@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ringlock::{Config, Error};
+use ringlock_proto::membership::identity::identify;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::quorum::majority;
 
 use super::availability::Availability;
 use super::lockability::{Obstacle, Unavailable};
-use super::{ClusterSnapshot, State, ViewState, is_split};
+use super::{ClusterSnapshot, Inspection, ServerReport, State, ViewState, is_split};
 use crate::output::printable;
 
 /// What one snapshot says about a cluster as a whole.
@@ -40,8 +41,11 @@ impl Health {
         if let Some(obstacle) = &self.obstacle {
             return obstacle.ends_in;
         }
-        let waits: Option<Vec<_>> = self.unavailable.values().map(|it| it.1).collect();
-        waits?.into_iter().max().filter(|_| self.is_blocked())
+        let waits: Option<Vec<_>> = self.unavailable.values().map(|it| it.ends_in).collect();
+        waits?
+            .into_iter()
+            .max()
+            .filter(|it| self.is_blocked() && !it.is_zero())
     }
 }
 
@@ -56,12 +60,18 @@ impl ClusterSnapshot<'_> {
         };
         let (outlook, mut waits) = (self.failover_outlook(), Unavailable::new());
         let (mut unavailable, mut silent) = (BTreeSet::new(), BTreeSet::new());
-        for (report, (state, _)) in self.server_reports.iter().zip(self.states()) {
+        for (report, (state, reason)) in self.server_reports.iter().zip(self.states()) {
             let name = &*report.name;
-            if state.is_unavailable() && !self.serves_elsewhere(name) && self.is_member(name) {
+            if state.is_unavailable() && !self.is_reached_elsewhere(report) && self.is_member(name)
+            {
                 unavailable.insert(name);
-                let times = [self.ready_in(report), outlook.time_left(name)];
-                waits.insert(name.into(), (state, times.into_iter().flatten().min()));
+                let mut obstacle = self.node_obstacle(report, state, reason);
+                obstacle.ends_in = obstacle
+                    .ends_in
+                    .into_iter()
+                    .chain(outlook.time_left(name).filter(|it| !it.is_zero()))
+                    .min();
+                waits.insert(name.into(), obstacle);
                 // A server that refuses writes still confirms the view that it has.
                 let has_view = report
                     .seen
@@ -100,6 +110,9 @@ impl ClusterSnapshot<'_> {
             availability.summary =
                 format!("no key can be locked by a new process with this configuration: {refusal}");
         }
+        if !waits.is_empty() && waits.values().all(|it| it.ends_in == Some(Duration::ZERO)) {
+            availability.summary += "; the next process that connects ends that";
+        }
         availability.summary.extend(caveat);
         Health {
             availability,
@@ -109,6 +122,40 @@ impl ClusterSnapshot<'_> {
             connect_error,
             obstacle,
             unavailable: waits,
+        }
+    }
+
+    /// Returns true if a router would pass over the configured address, and use the view's. It does not if another
+    /// member answers there.
+    fn is_reached_elsewhere(&self, report: &ServerReport<'_>) -> bool {
+        let is_other_member = |(view, seen): (&View, &Inspection<'_>)| {
+            identify(view, &seen.status).is_some_and(|it| *view.member(it).name != *report.name)
+        };
+        let found = self.view.as_ref().zip(report.seen.as_ref().ok());
+        self.serves_elsewhere(&report.name) && !found.is_some_and(is_other_member)
+    }
+
+    fn node_obstacle(
+        &self,
+        report: &ServerReport<'_>,
+        state: State,
+        reason: Option<String>,
+    ) -> Obstacle {
+        let is_readmissible = state == State::Quarantined
+            && report.seen.as_ref().is_ok_and(|it| it.refusal.is_none());
+        // The other reasons only say at length how long the wait is.
+        let reason = reason.filter(|_| {
+            matches!(
+                state,
+                State::Refusing | State::Denied | State::Unsuitable | State::Foreign
+            )
+        });
+        let reason = reason.map(|it| format!(" ({it})")).unwrap_or_default();
+        Obstacle {
+            reason: format!("node {} is {}{reason}", report.name, state.as_str()),
+            ends_in: self
+                .wait_left(report)
+                .filter(|it| is_readmissible || !it.is_zero()),
         }
     }
 
@@ -164,9 +211,14 @@ impl ClusterSnapshot<'_> {
     /// Returns a problem that other lines of `status` explain, to be appended to the summary.
     fn caveat(&self, config: &Config, error: Option<&Error>) -> Option<&'static str> {
         if is_split(self) {
-            return Some(
-                "; the servers belong to more than one cluster, so a key can have two holders",
-            );
+            return Some(match error {
+                Some(_) => {
+                    "; the servers belong to more than one cluster, so a key can have two holders, and a router with this configuration cannot connect"
+                }
+                None => {
+                    "; the servers belong to more than one cluster, so a key can have two holders"
+                }
+            });
         }
         let shortfall = self
             .shortfall(config)
@@ -215,7 +267,10 @@ fn last_margin(view: &View, unavailable: usize, silent: usize) -> Option<String>
 
 /// Describes a cluster whose `silent` nodes leave too few to confirm the view.
 fn lost_majority(view: &View, unavailable: &Unavailable, silent: &BTreeSet<&str>) -> Obstacle {
-    let times: Option<Vec<_>> = silent.iter().map(|&name| unavailable[name].1).collect();
+    let times: Option<Vec<_>> = silent
+        .iter()
+        .map(|&name| unavailable[name].ends_in)
+        .collect();
     Obstacle {
         reason: format!(
             "{} of {} nodes are unavailable",

@@ -6,11 +6,11 @@ use std::time::Duration;
 use ringlock::Key;
 use ringlock_proto::quorum::{KeyVerdict, VoterSet};
 
-use super::{ClusterSnapshot, Health, State};
-use crate::locks_view::Skipped;
+use super::{ClusterSnapshot, Health};
 
-/// Each member that grants nothing, with its state and the time until its keys can be locked again, if known.
-pub(crate) type Unavailable = BTreeMap<String, (State, Option<Duration>)>;
+/// Each member that grants nothing, with the reason and the time until its keys can be locked again, if known. The time
+/// is zero if a connect readmits the member.
+pub(crate) type Unavailable = BTreeMap<String, Obstacle>;
 
 /// What keeps even a free key from being locked.
 #[derive(Clone, Debug)]
@@ -21,41 +21,28 @@ pub(crate) struct Obstacle {
 }
 
 impl ClusterSnapshot<'_> {
-    /// Returns the obstacle of `key`, and the voters that can grant it. The `skipped` nodes have failed since `health`.
-    pub(crate) fn obstacle(
-        &self,
-        key: &Key,
-        health: &Health,
-        skipped: &[Skipped],
-    ) -> (Option<Obstacle>, VoterSet) {
+    /// Returns the obstacle of `key`, and the voters that can grant it to a new process.
+    pub(crate) fn obstacle(&self, key: &Key, health: &Health) -> (Option<Obstacle>, VoterSet) {
         let Some(place) = self.place(key).filter(|_| health.obstacle.is_none()) else {
             return (health.obstacle.clone(), VoterSet::NONE);
         };
         let mut out: Vec<_> = (place.placement.voters().iter().zip(place.names()))
-            .filter_map(|(voter, name)| {
-                let failed = skipped.iter().any(|it| it.node == name);
-                let known = health.unavailable.get(&name).copied();
-                let (state, wait) = known.or(failed.then_some((State::Unreachable, None)))?;
-                Some((
-                    wait.unwrap_or(Duration::MAX),
-                    voter,
-                    format!("node {name} is {}", state.as_str()),
-                ))
-            })
+            .filter_map(|(voter, name)| Some((voter, health.unavailable.get(&name)?)))
+            .filter(|it| it.1.ends_in != Some(Duration::ZERO))
             .collect();
-        let able = (place.placement.voters()).minus(out.iter().map(|it| it.1).collect());
+        let able = (place.placement.voters()).minus(out.iter().map(|it| it.0).collect());
         let grants = |voters| place.placement.judge(VoterSet::NONE, voters) == KeyVerdict::Free;
         if grants(able) {
             return (None, able);
         }
-        let reason = Vec::from_iter(out.iter().map(|it| &*it.2)).join(", and ");
-        out.sort_by_key(|it| it.0);
+        let reason = Vec::from_iter(out.iter().map(|it| &*it.1.reason)).join(", and ");
+        out.sort_by_key(|it| it.1.ends_in.unwrap_or(Duration::MAX));
         let mut back = able;
         let last_needed = out.iter().find(|it| {
-            back = back.with(it.1);
+            back = back.with(it.0);
             grants(back)
         });
-        let ends_in = last_needed.map(|it| it.0).filter(|&it| it < Duration::MAX);
+        let ends_in = last_needed.and_then(|it| it.1.ends_in);
         (Some(Obstacle { reason, ends_in }), able)
     }
 }

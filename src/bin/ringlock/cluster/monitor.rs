@@ -16,7 +16,7 @@ use super::{
 };
 use crate::output::Failure;
 
-/// How often the user's permissions are checked, which takes several commands.
+/// How often the user's password and permissions are checked, which takes a new connection and several commands.
 const RIGHTS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An attempt to reach the server of the report with this index.
@@ -100,9 +100,12 @@ impl<'a> Monitor<'a> {
 impl<'a> Inspection<'a> {
     /// Polls the server again.
     async fn refreshed(self, server: &'a Server, checks_rights: bool) -> Result<Self, NodeError> {
+        if checks_rights {
+            return inspect(server).await;
+        }
         let mut seen = read_state(self.inspector).await?;
         seen.lock_denial = self.lock_denial;
-        probe_writes(server, seen, checks_rights).await
+        probe_writes(server, seen, false).await
     }
 }
 

@@ -289,6 +289,11 @@ impl ClusterSnapshot<'_> {
     /// its quarantine or seal. Returns `None` if the member is overdue or its wait is not
     /// time-based.
     pub(crate) fn ready_in(&self, report: &ServerReport<'_>) -> Option<Duration> {
+        self.wait_left(report).filter(|it| !it.is_zero())
+    }
+
+    /// Like [`Self::ready_in`], but zero for a member that is overdue.
+    pub(super) fn wait_left(&self, report: &ServerReport<'_>) -> Option<Duration> {
         let seen = report.seen.as_ref().ok()?;
         let Some(age) = seen.quarantined_for else {
             return self.settles_in(seen);
@@ -311,7 +316,7 @@ impl ClusterSnapshot<'_> {
         } else {
             with_drift_margin(exclusion_wait(view)) + MEAN_PROPOSAL_DELAY
         };
-        wait.checked_sub(age)
+        Some(wait.saturating_sub(age))
     }
 
     /// Returns the remaining wait of a bootstrap that has quarantined every member (T2), and possibly

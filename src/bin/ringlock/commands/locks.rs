@@ -132,8 +132,11 @@ pub(crate) async fn run(
         },
         None => scan(&mut snapshot, options, output).await,
     };
-    let (locks, states, found) =
+    let (locks, mut states, found) =
         read(&mut snapshot, &health, &keys, options, &mut incomplete).await;
+    for obstacle in states.iter_mut().flat_map(|it| &mut it.obstacle) {
+        *obstacle = source.qualify(obstacle);
+    }
     if let (None, Some(key)) = (&incomplete, &found.crowded) {
         incomplete = Some(format!(
             "incomplete, truncated at {MAX_LISTED} readers of {}: there may be more",
@@ -235,7 +238,10 @@ pub(crate) fn lost_entry_warnings(
     key: Option<&Key>,
 ) -> Vec<String> {
     let (reports, states) = (&snapshot.server_reports, snapshot.states());
-    let nodes = key.map_or_else(|| (0..reports.len()).collect(), |it| snapshot.can_have(it));
+    let nodes = key.map_or_else(
+        || (0..reports.len()).collect(),
+        |it| snapshot.can_have(std::slice::from_ref(it)).concat(),
+    );
     let empty = nodes
         .into_iter()
         .filter(|&it| matches!(states[it].0, State::Absent | State::Quarantined));
@@ -416,13 +422,7 @@ fn human(locks: &Locks, order: Order, source: &ConfigSource) -> String {
     };
     let mut text = notes(locks);
     text.push(table);
-    let obstacle = |it: &KeyState| {
-        Some(format!(
-            "{} {}",
-            it.key,
-            source.qualify(&it.obstacle_text()?)
-        ))
-    };
+    let obstacle = |it: &KeyState| Some(format!("{} {}", it.key, it.obstacle_text()?));
     text.extend(locks.keys.iter().filter_map(obstacle));
     // A semaphore on a node that was skipped only looks unused.
     let is_known = |key: &&KeyState| locks.skipped.is_empty() || !key.is_unused();

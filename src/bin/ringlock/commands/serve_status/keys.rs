@@ -76,7 +76,7 @@ pub(super) fn sample(overview: &Overview) -> Html {
                     th.number { "changes" }
                     th { "on" }
                 } }
-                tbody { @for key in &overview.keys {
+                tbody { @for key in overview.keys.iter().filter(|it| !it.is_passing) {
                     @let waiting = key.state.waiting.len();
                     tr {
                         th scope="row" {

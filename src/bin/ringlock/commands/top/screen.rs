@@ -437,6 +437,7 @@ mod tests {
 
     fn key(key: &str, changes: u32) -> FollowedKey {
         FollowedKey {
+            is_passing: false,
             key: KeyText::new(key),
             seen: 9,
             holders: vec!["web-1:4242".into()],
