@@ -69,15 +69,17 @@ impl Outcome {
     /// USR1 and USR2 ask nobody to stop, so an actor that is still dying of one may get TERM too.
     pub(super) fn is_like(&self, expected: &Self) -> bool {
         let has_signals = |(actor, wanted): (&String, &Vec<String>)| {
-            let mut got = self.signals[actor].clone();
+            let (mut got, mut wanted) = (self.signals[actor].clone(), wanted.clone());
             if self.has_ended && got.first().is_some_and(|it| it.starts_with("USR")) {
                 got.pop_if(|it| it == "TERM");
             }
-            // The step under `su`.
+            // The step under `su`, which passes TERM on with or without ringlock. Two signals can merge.
             if self.has_ended && actor == "guest" {
-                got.dedup_by(|a, b| a == "TERM" && b == "TERM");
+                for signals in [&mut got, &mut wanted] {
+                    signals.dedup_by(|a, b| a == "TERM" && b == "TERM");
+                }
             }
-            got == *wanted
+            got == wanted
         };
         (self.has_ended, &self.survivors) == (expected.has_ended, &expected.survivors)
             && expected.signals.iter().all(has_signals)
