@@ -18,7 +18,7 @@ use crate::output::printable;
 /// When the sample is full, each poll replaces this many keys whose holder has not changed.
 const REPLACED_PER_POLL: usize = 16;
 
-/// This many of those quiet keys are never replaced, so that the status page has rows that stay.
+/// This many of those quiet keys are not replaced while they are locked, so that the status page has rows that stay.
 const KEPT_KEYS: usize = 32;
 
 /// A key is replaced after being free for this many consecutive polls, unless it is known to change
@@ -117,8 +117,6 @@ impl FollowedKeys {
             .await;
         }
         let has_all_locks = self.sample(snapshot, KeyKind::Locks, self.most).await;
-        self.is_rotating &= !has_all_locks && self.traces.len() > self.most / 2;
-        self.is_rotating |= self.traces.len() >= self.most;
         let keys: Vec<Key> = self.traces.keys().cloned().collect();
         let may_have_queue = |key: &Key| !has_all_queues || self.traces[key].has_queue;
         let (states, found) = snapshot.key_states(&keys, may_have_queue, health).await;
@@ -139,6 +137,9 @@ impl FollowedKeys {
                 trace.report.nodes = lock.on.iter().map(name).collect();
             }
         }
+        let locked = self.traces.values().filter(|it| it.is_locked()).count();
+        self.is_rotating &= !has_all_locks && locked + 2 * REPLACED_PER_POLL > self.most;
+        self.is_rotating |= locked >= self.most;
     }
 
     fn make_room(&mut self) {
@@ -159,11 +160,9 @@ impl FollowedKeys {
         let is_quiet = |trace: &Trace| trace.changed == 0 && trace.report.state.waiting.is_empty();
         let mut quiet = Vec::from_iter(self.traces.iter().filter(|it| is_quiet(it.1)));
         quiet.sort_by_key(|(_, trace)| Reverse(trace.poll_count));
-        quiet
-            .iter()
-            .skip(KEPT_KEYS)
-            .map(|it| it.0.clone())
-            .collect()
+        let kept = quiet.extract_if(.., |it| it.1.is_locked()).take(KEPT_KEYS);
+        kept.for_each(drop);
+        quiet.iter().map(|it| it.0.clone()).collect()
     }
 
     /// Fills the sample up to `total` keys, with the same number of a `kind` from each node. Returns
@@ -257,6 +256,10 @@ fn main_lock<'a>(found: &'a LocksView, key: &Key) -> Option<&'a LockView> {
 }
 
 impl Trace {
+    fn is_locked(&self) -> bool {
+        self.locked & 1 == 1
+    }
+
     fn record(&mut self, lock: Option<&LockView>) {
         self.poll_count += 1;
         self.locked <<= 1;

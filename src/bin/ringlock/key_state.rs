@@ -138,11 +138,14 @@ impl ClusterSnapshot<'_> {
         let states = subjects.iter().zip(limits).map(|(key, permits)| {
             let queue = queues.remove(key).unwrap_or_default();
             let own = std::iter::from_fn(|| leases.next_if(|it| subject(&it.0.key) == *key));
-            let (obstacle, able) = self.obstacle(key, health);
+            let (mut obstacle, able) = self.obstacle(key, health);
+            // No lease outlasts the wait of a bootstrap.
+            let is_bootstrapped = obstacle.take_if(|it| it.is_due()).is_some();
             KeyState {
                 key: KeyText::new(key.route()),
                 nodes: self.place(key).map(|it| it.names()).unwrap_or_default(),
-                is_lockable: parts(key, permits).iter().any(|it| is_free(it, able)),
+                is_lockable: is_bootstrapped
+                    || parts(key, permits).iter().any(|it| is_free(it, able)),
                 ready_in_ms: obstacle.as_ref().and_then(|it| it.ends_in).map(millis),
                 obstacle: obstacle.map(|it| it.reason),
                 holders: own.map(|it| it.1).collect(),

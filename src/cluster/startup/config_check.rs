@@ -34,7 +34,8 @@ pub fn connect_error(
         own.map_or_else(String::new, |it| it.address.clone())
     });
     let (decision, survey) = conclude(configured, others, &mut known, &Caller::Connecting);
-    let check = |view: &View, seeds| -> Result<(), Error> {
+    let check = |view: &View, seeds: &Poll| -> Result<(), Error> {
+        seeds.check_before_aliases(view)?;
         known.check_settings(view)?;
         check_setup(config, &known, view, seeds, survey.get(Group::Members))?;
         Ok(check_on_data_loss(

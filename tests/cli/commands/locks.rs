@@ -216,7 +216,8 @@ fn a_key_is_read_on_every_node_if_its_place_is_in_doubt() {
     testbed.configure(&urls, 1, "");
     let (human, json) = testbed.both(&lookup, 0);
     assert!(human.contains("web-1:42"), "{human}");
-    assert!(json["keys"][0]["obstacle"].is_string(), "{json}");
+    let obstacle = json["keys"][0]["obstacle"].as_str().unwrap();
+    assert!(obstacle.contains("cannot connect: "), "{json}");
     testbed.configure(&testbed.urls(), 1, "");
     testbed.servers[1].kill();
     assert_eq!(testbed.run(&lookup).code, 0, "b cannot have the key");
@@ -226,17 +227,24 @@ fn a_key_is_read_on_every_node_if_its_place_is_in_doubt() {
 }
 
 #[test]
-fn a_key_is_lockable_once_a_connect_would_readmit_its_node() {
-    let mut testbed = Testbed::short(3, 3, 1);
-    let key = testbed.key_of("a");
-    testbed.servers[0].restart();
-    let exec = ["exec", "-n", &key, "--ttl", "1s", "--", "true"];
-    assert_ne!(testbed.run(&exec).code, 0);
-    until("the quarantine is over", || {
-        testbed.run(&["locks", "--key", &key, "--json"]).json()["keys"][0]["is_lockable"] == true
-    });
-    let run = testbed.run(&exec);
-    assert_eq!(run.code, 0, "{run:?}");
+fn a_key_is_lockable_once_a_connect_would_end_its_quarantine() {
+    for nodes in [1, 3] {
+        let mut testbed = Testbed::short(nodes, nodes, 1);
+        let key = testbed.key_of("a");
+        testbed.servers[0].restart();
+        let exec = ["exec", "-n", &key, "--ttl", "1s", "--", "true"];
+        // This starts the quarantine. Without a majority, a connect would wait for its end.
+        match nodes {
+            1 => _ = testbed.interrupt(&["init"], "have expired"),
+            _ => assert_ne!(testbed.run(&exec).code, 0),
+        }
+        until("the quarantine is over", || {
+            testbed.run(&["locks", "--key", &key, "--json"]).json()["keys"][0]["is_lockable"]
+                == true
+        });
+        let run = testbed.run(&exec);
+        assert_eq!(run.code, 0, "{nodes} nodes: {run:?}");
+    }
 }
 
 #[test]

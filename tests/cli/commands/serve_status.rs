@@ -243,6 +243,26 @@ fn the_page_has_the_verdict_and_the_advice_of_status_for_the_current_file() {
 }
 
 #[test]
+fn the_rows_stay_while_no_lock_changes() {
+    for (locks, shown) in [(120, 120), (300, 32)] {
+        let testbed = Testbed::new(1, 1);
+        testbed.init();
+        (0..locks).for_each(|key| testbed.set(0, format!("k{key}"), TOKEN, 60_000));
+        let site = Site::open(&testbed, &["127.0.0.1:0"]);
+        let rows = || {
+            let before = site.status()["time"].clone();
+            until("it has polled again", || site.status()["time"] != before);
+            let page = site.get("/").body;
+            let links = page.split("href=\"?key=").skip(1);
+            Vec::from_iter(links.map(|it| it.split('"').next().unwrap().to_owned()))
+        };
+        let first = rows();
+        assert_eq!(first.len(), shown);
+        assert_eq!([rows(), rows()], [first.clone(), first]);
+    }
+}
+
+#[test]
 fn the_page_vouches_neither_for_a_restarted_server_nor_for_a_missing_file() {
     let mut testbed = Testbed::new(2, 1);
     testbed.init();

@@ -157,8 +157,8 @@ impl Trial {
     }
 
     /// A busy machine can stall this thread between two processes. So that ringlock still sees a single event, its
-    /// supervisors stand still meanwhile, and it gets the signal last. KILL comes first, or ringlock could report
-    /// the death of its supervisor.
+    /// supervisors stand still meanwhile, and it gets the signal last. KILL goes to parents first, or a wrapper could
+    /// report the death of its child.
     fn send_to_all(&self, signal: Signal) {
         let having = |start: &str| {
             let line = |pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -169,15 +169,13 @@ impl Trial {
         let mut others = self.processes.clone();
         others.retain(|it| !wrappers.contains(it));
         wrappers.reverse();
-        let (first, last) = if signal == Signal::KILL {
-            (&wrappers, &others)
-        } else {
-            (&others, &wrappers)
-        };
+        if signal == Signal::KILL {
+            (others, wrappers) = (self.processes.clone(), Vec::new());
+        }
         for (processes, signal) in [
             (&supervisors, Signal::STOP),
-            (first, signal),
-            (last, signal),
+            (&others, signal),
+            (&wrappers, signal),
             (&supervisors, Signal::CONT),
         ] {
             processes

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ringlock::{Config, Error};
-use ringlock_proto::membership::identity::identify;
 use ringlock_proto::membership::view::View;
 use ringlock_proto::quorum::majority;
+use ringlock_proto::time::certainly_passed;
 
 use super::availability::Availability;
 use super::lockability::{Obstacle, Unavailable};
-use super::{ClusterSnapshot, Inspection, ServerReport, State, ViewState, is_split};
+use super::{ClusterSnapshot, ServerReport, State, ViewState, is_split};
 use crate::output::printable;
 
 /// What one snapshot says about a cluster as a whole.
@@ -39,7 +39,7 @@ impl Health {
     /// Returns about how long it takes until all keys can be locked again, if that is known.
     pub(crate) fn ready_in(&self) -> Option<Duration> {
         if let Some(obstacle) = &self.obstacle {
-            return obstacle.ends_in;
+            return obstacle.ends_in.filter(|it| !it.is_zero());
         }
         let waits: Option<Vec<_>> = self.unavailable.values().map(|it| it.ends_in).collect();
         waits?
@@ -62,8 +62,7 @@ impl ClusterSnapshot<'_> {
         let (mut unavailable, mut silent) = (BTreeSet::new(), BTreeSet::new());
         for (report, (state, reason)) in self.server_reports.iter().zip(self.states()) {
             let name = &*report.name;
-            if state.is_unavailable() && !self.is_reached_elsewhere(report) && self.is_member(name)
-            {
+            if state.is_unavailable() && !self.serves_elsewhere(name) && self.is_member(name) {
                 unavailable.insert(name);
                 let mut obstacle = self.node_obstacle(report, state, reason);
                 obstacle.ends_in = obstacle
@@ -110,8 +109,8 @@ impl ClusterSnapshot<'_> {
             availability.summary =
                 format!("no key can be locked by a new process with this configuration: {refusal}");
         }
-        if !waits.is_empty() && waits.values().all(|it| it.ends_in == Some(Duration::ZERO)) {
-            availability.summary += "; the next process that connects ends that";
+        if obstacle.is_none() && !waits.is_empty() && waits.values().all(Obstacle::is_due) {
+            availability.summary += "; the next process that connects repairs the cluster";
         }
         availability.summary.extend(caveat);
         Health {
@@ -123,16 +122,6 @@ impl ClusterSnapshot<'_> {
             obstacle,
             unavailable: waits,
         }
-    }
-
-    /// Returns true if a router would pass over the configured address, and use the view's. It does not if another
-    /// member answers there.
-    fn is_reached_elsewhere(&self, report: &ServerReport<'_>) -> bool {
-        let is_other_member = |(view, seen): (&View, &Inspection<'_>)| {
-            identify(view, &seen.status).is_some_and(|it| *view.member(it).name != *report.name)
-        };
-        let found = self.view.as_ref().zip(report.seen.as_ref().ok());
-        self.serves_elsewhere(&report.name) && !found.is_some_and(is_other_member)
     }
 
     fn node_obstacle(
@@ -153,15 +142,21 @@ impl ClusterSnapshot<'_> {
         let reason = reason.map(|it| format!(" ({it})")).unwrap_or_default();
         Obstacle {
             reason: format!("node {} is {}{reason}", report.name, state.as_str()),
-            ends_in: self
-                .wait_left(report)
-                .filter(|it| is_readmissible || !it.is_zero()),
+            ends_in: self.ready_in(report).or_else(|| {
+                self.wait_left(report, certainly_passed)
+                    .filter(|_| is_readmissible)
+            }),
         }
     }
 
     fn health_without_view(&self, connect_error: Option<String>, caveat: Option<&str>) -> Health {
         let mut availability = Availability::unknown(self.summary_without_view());
         availability.summary.extend(caveat);
+        let for_new_process = || {
+            self.bootstrap_left(certainly_passed)
+                .filter(|_| connect_error.is_none())
+        };
+        let ends_in = self.bootstrap_ends_in().or_else(for_new_process);
         Health {
             availability,
             warnings: Vec::new(),
@@ -170,7 +165,7 @@ impl ClusterSnapshot<'_> {
             connect_error,
             obstacle: Some(Obstacle {
                 reason: "no node is known to serve a view".into(),
-                ends_in: self.bootstrap_ends_in(),
+                ends_in,
             }),
             unavailable: Unavailable::new(),
         }

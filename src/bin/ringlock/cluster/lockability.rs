@@ -8,8 +8,7 @@ use ringlock_proto::quorum::{KeyVerdict, VoterSet};
 
 use super::{ClusterSnapshot, Health};
 
-/// Each member that grants nothing, with the reason and the time until its keys can be locked again, if known. The time
-/// is zero if a connect readmits the member.
+/// Each member that grants nothing, with the reason and the time until its keys can be locked again, if known.
 pub(crate) type Unavailable = BTreeMap<String, Obstacle>;
 
 /// What keeps even a free key from being locked.
@@ -20,6 +19,13 @@ pub(crate) struct Obstacle {
     pub(crate) ends_in: Option<Duration>,
 }
 
+impl Obstacle {
+    /// Returns true if the wait is over, so that a connect removes the obstacle.
+    pub(crate) fn is_due(&self) -> bool {
+        self.ends_in == Some(Duration::ZERO)
+    }
+}
+
 impl ClusterSnapshot<'_> {
     /// Returns the obstacle of `key`, and the voters that can grant it to a new process.
     pub(crate) fn obstacle(&self, key: &Key, health: &Health) -> (Option<Obstacle>, VoterSet) {
@@ -28,7 +34,7 @@ impl ClusterSnapshot<'_> {
         };
         let mut out: Vec<_> = (place.placement.voters().iter().zip(place.names()))
             .filter_map(|(voter, name)| Some((voter, health.unavailable.get(&name)?)))
-            .filter(|it| it.1.ends_in != Some(Duration::ZERO))
+            .filter(|it| !it.1.is_due())
             .collect();
         let able = (place.placement.voters()).minus(out.iter().map(|it| it.0).collect());
         let grants = |voters| place.placement.judge(VoterSet::NONE, voters) == KeyVerdict::Free;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
-use ringlock::NodeError;
 use ringlock::rebalancer::ViewId;
 use ringlock::unstable::node::redis::inspect::Server;
+use ringlock::{NodeError, NodeErrorKind};
 use ringlock_proto::membership::view::View;
 
 use super::{
@@ -59,6 +59,7 @@ impl<'a> Monitor<'a> {
         let checks_rights = may_lock && self.rights_checked_at.elapsed() >= RIGHTS_INTERVAL;
         if checks_rights {
             self.rights_checked_at = Instant::now();
+            (0..self.snapshot.server_reports.len()).for_each(|index| self.connect(index));
         }
         let reports = std::mem::take(&mut self.snapshot.server_reports).into_iter();
         self.snapshot.server_reports = join_all(reports.map(async |mut report| {
@@ -74,13 +75,20 @@ impl<'a> Monitor<'a> {
         served(&self.snapshot.server_reports) == self.served
     }
 
+    /// Starts a new connection to a server, unless one is being made.
+    fn connect(&mut self, index: usize) {
+        if self.attempted.insert(index) {
+            let server = &self.snapshot.server_reports[index].node.server;
+            self.attempts
+                .push(Box::pin(async move { (index, inspect(server).await) }));
+        }
+    }
+
     /// Tries to reconnect to unreachable servers until `next`. Cancel safe.
     pub(crate) async fn reconnect(&mut self, next: Instant) {
-        for (index, report) in self.snapshot.server_reports.iter().enumerate() {
-            if report.seen.is_err() && self.attempted.insert(index) {
-                let server = &report.node.server;
-                let attempt = async move { (index, inspect(server).await) };
-                self.attempts.push(Box::pin(attempt));
+        for index in 0..self.snapshot.server_reports.len() {
+            if self.snapshot.server_reports[index].seen.is_err() {
+                self.connect(index);
             }
         }
         let rest = tokio::time::sleep_until(next.into());
@@ -89,7 +97,11 @@ impl<'a> Monitor<'a> {
             tokio::select! {
                 Some((index, seen)) = self.attempts.next() => {
                     self.attempted.remove(&index);
-                    self.snapshot.server_reports[index].seen = seen;
+                    let known = &mut self.snapshot.server_reports[index].seen;
+                    // An open connection survives a change of the password. Otherwise it is the better one.
+                    if known.is_err() || seen.as_ref().is_err_and(|it| it.kind() == NodeErrorKind::Denied) {
+                        *known = seen;
+                    }
                 }
                 () = &mut rest => return,
             }
@@ -100,12 +112,9 @@ impl<'a> Monitor<'a> {
 impl<'a> Inspection<'a> {
     /// Polls the server again.
     async fn refreshed(self, server: &'a Server, checks_rights: bool) -> Result<Self, NodeError> {
-        if checks_rights {
-            return inspect(server).await;
-        }
         let mut seen = read_state(self.inspector).await?;
         seen.lock_denial = self.lock_denial;
-        probe_writes(server, seen, false).await
+        probe_writes(server, seen, checks_rights).await
     }
 }
 

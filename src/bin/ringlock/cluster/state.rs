@@ -289,11 +289,16 @@ impl ClusterSnapshot<'_> {
     /// its quarantine or seal. Returns `None` if the member is overdue or its wait is not
     /// time-based.
     pub(crate) fn ready_in(&self, report: &ServerReport<'_>) -> Option<Duration> {
-        self.wait_left(report).filter(|it| !it.is_zero())
+        self.wait_left(report, |age| age).filter(|it| !it.is_zero())
     }
 
-    /// Like [`Self::ready_in`], but zero for a member that is overdue.
-    pub(super) fn wait_left(&self, report: &ServerReport<'_>) -> Option<Duration> {
+    /// Like [`Self::ready_in`], but zero for a member that is overdue. `credit` is the part of a time on a server's
+    /// clock that counts: a router that has not run meanwhile trusts only some of it.
+    pub(super) fn wait_left(
+        &self,
+        report: &ServerReport<'_>,
+        credit: fn(Duration) -> Duration,
+    ) -> Option<Duration> {
         let seen = report.seen.as_ref().ok()?;
         let Some(age) = seen.quarantined_for else {
             return self.settles_in(seen);
@@ -316,12 +321,17 @@ impl ClusterSnapshot<'_> {
         } else {
             with_drift_margin(exclusion_wait(view)) + MEAN_PROPOSAL_DELAY
         };
-        Some(wait.saturating_sub(age))
+        Some(wait.saturating_sub(credit(age)))
     }
 
     /// Returns the remaining wait of a bootstrap that has quarantined every member (T2), and possibly
     /// other configured nodes (T10).
     pub(super) fn bootstrap_ends_in(&self) -> Option<Duration> {
+        self.bootstrap_left(|age| age).filter(|it| !it.is_zero())
+    }
+
+    /// Like [`Self::wait_left`], for that bootstrap.
+    pub(super) fn bootstrap_left(&self, credit: fn(Duration) -> Duration) -> Option<Duration> {
         let stored = self.stored_view();
         let is_awaited = |report: &&ServerReport<'_>| {
             self.status(&report.name)
@@ -337,7 +347,7 @@ impl ClusterSnapshot<'_> {
             wait = wait.max(with_drift_margin(record.requirements.wait));
             waited = waited.min(seen.quarantined_for?.saturating_sub(record.skipped?));
         }
-        wait.checked_sub(waited)
+        (waited < Duration::MAX).then(|| wait.saturating_sub(credit(waited)))
     }
 }
 

@@ -250,4 +250,17 @@ impl Poll {
         }
         Ok(())
     }
+
+    /// Applies to these seeds the check of identities that a connect makes before it passes over outdated addresses.
+    /// [`conclude`](super::conclude) passes over them at once.
+    pub fn check_before_aliases(&self, view: &View) -> Result<(), Refusal> {
+        let mut members = self.clone();
+        members
+            .servers
+            .retain(|it| view.index_of(&it.name).is_some());
+        match members.check(|_| false) {
+            Ok(()) => members.check_identities(view),
+            Err(_) => Ok(()),
+        }
+    }
 }
