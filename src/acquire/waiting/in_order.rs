@@ -106,6 +106,18 @@ pub(in crate::acquire) struct Round {
     pub(in crate::acquire) refusal: Option<Box<FailedAttempt>>,
     /// Why the caller has waited so far.
     pub(in crate::acquire) reason: Option<Error>,
+    /// Whether to stop at a refusal after which the call [needs a lane](AcquireCall::needs_lane), and that refusal.
+    pub(in crate::acquire) may_need_lane: bool,
+    pub(in crate::acquire) for_lane: Option<Box<FailedAttempt>>,
+}
+
+impl Round {
+    fn take_for_lane(&mut self, call: &AcquireCall<'_>) -> Option<&FailedAttempt> {
+        self.for_lane = self.refusal.take_if(|it| {
+            self.may_need_lane && !call.is_final(it, self.attempts) && call.needs_lane(it)
+        });
+        self.for_lane.as_deref()
+    }
 }
 
 fn start_round<D: Demand>(lane: &Lane<D>) -> Option<(CallerId, Arc<D>, Round, impl Sized)> {
@@ -120,6 +132,7 @@ fn start_round<D: Demand>(lane: &Lane<D>) -> Option<(CallerId, Arc<D>, Round, im
         attempts,
         reason: reason.filter(|_| refusal.is_none()),
         refusal,
+        ..Round::default()
     };
     Some((id, demand, round, lane.start_batch(&mut state)))
 }
@@ -248,6 +261,9 @@ pub(in crate::acquire) async fn retry<D: Attempts>(
                 return Ok(grant);
             }
             Err(failed) => round.refusal = Some(failed),
+        }
+        if let Some(failed) = round.take_for_lane(&call) {
+            return Err(failed.error.clone());
         }
     }
 }

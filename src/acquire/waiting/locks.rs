@@ -202,17 +202,21 @@ impl AcquireCall<'_> {
                     Err(failed) => arrival.refusal = Some(failed),
                 }
             }
-            let is_last = |it: &mut Box<FailedAttempt>| {
-                self.bypasses_queue() || self.is_last(tries.attempts) || !it.error.is_transient()
-            };
-            if let Some(failed) = arrival.refusal.take_if(is_last) {
-                let round = Round {
+            let refusal = arrival.refusal.as_deref();
+            let is_final = refusal.is_some_and(|it| self.is_final(it, tries.attempts));
+            if is_final || arrival.turn.is_some() && refusal.is_some_and(|it| !self.needs_lane(it))
+            {
+                let mut round = Round {
                     attempts: tries.attempts,
-                    refusal: Some(failed),
+                    refusal: arrival.refusal,
                     reason: has_waited.then(|| self.contended()),
+                    may_need_lane: !is_final,
+                    for_lane: None,
                 };
-                let offer = Box::pin(self.retry_alone(arrival.turn, round, tries)).await?;
-                return Ok(offer.accept(counters));
+                match Box::pin(self.retry_alone(&mut arrival.turn, &mut round, tries)).await {
+                    Ok(offer) => return Ok(offer.accept(counters)),
+                    Err(error) => arrival.refusal = Some(round.for_lane.ok_or(error)?),
+                }
             }
             if arrival.turn.is_some() {
                 // The callers in the lane have found this call's turn taken.
@@ -261,20 +265,31 @@ impl AcquireCall<'_> {
         }
     }
 
-    /// Handles the refusal of a call that will wait for no other holder.
+    /// Returns true if the call will wait for no other holder after this refusal.
+    pub(super) fn is_final(&self, failed: &FailedAttempt, attempts: u32) -> bool {
+        self.bypasses_queue() || self.is_last(attempts) || !failed.error.is_transient()
+    }
+
+    /// Returns false for the only caller of a key whose nodes are merely slow. It retries by itself, because
+    /// under overload a lane for each key would keep ringlock's threads from their other work.
+    pub(super) fn needs_lane(&self, failed: &FailedAttempt) -> bool {
+        !failed.is_slow() || self.limits.is_of_group || self.lane().is_some()
+    }
+
+    /// Handles a refusal outside the lane.
     async fn retry_alone(
         &self,
-        mut turn: Turn,
-        mut round: Round,
+        turn: &mut Turn,
+        round: &mut Round,
         tries: &mut Tries,
     ) -> Result<Offer, Error> {
         let (leases, pace) = (&self.call.leases, self.call.retry.pace());
         let _waiting = leases.counters().waiting.enter();
         let mut wait = Wait::new(leases, self, pace, Duration::ZERO);
         let demand = self.demand();
-        let result = in_order::retry(&demand, &mut wait, &mut turn, &mut round, None).await;
+        let result = in_order::retry(&demand, &mut wait, turn, round, None).await;
         tries.attempts = round.attempts;
-        demand.hand_over(result?, turn)
+        demand.hand_over(result?, turn.take())
     }
 
     fn lane(&self) -> Option<Arc<Lane<LockDemand>>> {
