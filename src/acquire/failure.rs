@@ -125,11 +125,6 @@ impl FailedAttempt {
         }
     }
 
-    /// Returns true if the attempt has met no holder and no failed node, but only slow ones.
-    pub(super) fn is_slow(&self) -> bool {
-        self.is_caused_by_timeouts && !self.error.is_contention()
-    }
-
     /// Returns true if the attempt only timed out because the call's deadline cut it short. An
     /// attempt that had its full time, or found nodes unreachable, has a more useful error.
     pub(crate) fn is_less_specific(&self, limits: &Limits) -> bool {

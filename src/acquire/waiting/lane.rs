@@ -407,8 +407,9 @@ impl<D: Demand> Lane<D> {
                         self.state.lock().note_held();
                         queues.end_stalled_turn(self.queue_id, turn, clock::now());
                     }
-                    Err(_) => {
-                        clock::sleep_until(clock::now() + collection_time(Duration::ZERO)).await
+                    Err(error) => {
+                        self.state.lock().obstacle = Some(error);
+                        clock::sleep_until(clock::now() + collection_time(Duration::ZERO)).await;
                     }
                 }
             }

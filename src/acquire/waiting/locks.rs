@@ -270,10 +270,10 @@ impl AcquireCall<'_> {
         self.bypasses_queue() || self.is_last(attempts) || !failed.error.is_transient()
     }
 
-    /// Returns false for the only caller of a key whose nodes are merely slow. It retries by itself, because
-    /// under overload a lane for each key would keep ringlock's threads from their other work.
+    /// Returns false for the only caller of a key who has met no holder. It retries by itself, because
+    /// under overload or in an outage a lane for each key would keep ringlock's threads from their other work.
     pub(super) fn needs_lane(&self, failed: &FailedAttempt) -> bool {
-        !failed.is_slow() || self.limits.is_of_group || self.lane().is_some()
+        failed.error.is_contention() || self.limits.is_of_group || self.lane().is_some()
     }
 
     /// Handles a refusal outside the lane.
