@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::mem::take;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -14,6 +15,7 @@ use crate::acquire::waiting::wait::{Progress, Wait};
 use crate::clock;
 use crate::error::Error;
 use crate::lease::fairness::Streak;
+use crate::lease::leases::Leases;
 use crate::proto::operation::passing::Drain;
 use crate::proto::time::Instant;
 
@@ -197,8 +199,8 @@ pub(in crate::acquire) async fn retry<D: Attempts>(
     lane: Option<&Lane<D>>,
 ) -> Result<D::Grant, Error> {
     let call = demand.call();
-    let (leases, limits) = (&call.call.leases, call.limits);
-    let mut restarts = Restarts::new(limits, call.restart_deadline());
+    let leases = &call.call.leases;
+    let mut restarts = Restarts::new(call.limits, call.restart_deadline());
     let report = |error, attempts| {
         if let Some(mut state) = lane.map(|it| it.state.lock()) {
             state.obstacle = Some(error);
@@ -213,18 +215,18 @@ pub(in crate::acquire) async fn retry<D: Attempts>(
         // A closed router has closed its nodes, so further attempts could only fail.
         leases.lifecycle().check()?;
         let is_restart = match &mut round.refusal {
-            Some(failed) => (restarts.is_due(failed, call.is_last(round.attempts))).await?,
+            Some(failed) => Box::pin(restarts.is_due(failed, call.is_last(round.attempts))).await?,
             None => false,
         };
         if !is_restart {
-            let mut until = limits.deadline;
+            let mut until = call.limits.deadline;
             if let Some(failed) = round.refusal.take() {
                 have_others_had_a_chance();
                 let next = next_attempt_by(&call, round.attempts, &failed, &restarts);
                 // If the deadline cut the attempt short, keep the previous error. Otherwise
                 // ordinary contention would be reported as an outage.
                 let before = round.reason.take();
-                let before = before.filter(|_| failed.is_less_specific(&limits));
+                let before = before.filter(|_| failed.is_less_specific(&call.limits));
                 let error = before.unwrap_or_else(|| failed.error.clone());
                 match next.filter(|_| error.is_transient()) {
                     Some(next) => until = next,
@@ -234,8 +236,7 @@ pub(in crate::acquire) async fn retry<D: Attempts>(
                 report(wait.explain(error.clone()), round.attempts);
                 round.reason = Some(error);
             }
-            // Only permits have larger calls.
-            while let progress = (leases.suspended(wait.next(until, |_| Drain::default()))).await?
+            while let progress = next_progress(leases, wait, until).await?
                 && progress != Progress::Due
             {
                 if wait.waiter.is_ordered() || progress == Progress::Late {
@@ -255,7 +256,8 @@ pub(in crate::acquire) async fn retry<D: Attempts>(
             round.attempts += 1;
         }
         let attempt = demand.attempt(restarts.next_limits(), wait.waiter.sets_intent());
-        match attempt.await? {
+        // The boxes keep a call small between its attempts.
+        match Box::pin(attempt).await? {
             Ok(grant) => {
                 wait.on_granted(Default::default());
                 return Ok(grant);
@@ -266,6 +268,16 @@ pub(in crate::acquire) async fn retry<D: Attempts>(
             return Err(failed.error.clone());
         }
     }
+}
+
+async fn next_progress(
+    leases: &Leases,
+    wait: &mut Wait<'_>,
+    until: Option<Instant>,
+) -> Result<Progress, Error> {
+    // Only permits have larger calls.
+    let next = pin!(wait.next(until, |_| Drain::default()));
+    leases.suspended(next).await
 }
 
 /// Returns the deadline of the wait for the next attempt: `Some(None)` if the wait is unlimited, and `None`
