@@ -311,8 +311,9 @@ fn other_ways_to_a_server(browser: &mut Browser) {
         (cluster.url("a"), String::new()),
     ] {
         let testbed = Testbed::from_servers(Vec::new(), 1);
-        testbed.configure(&[url], 1, &more);
-        let options = ["--ttl", "20s", "--label", "worker:7", "job"];
+        testbed.configure(&[url], 1, &format!("label = \"worker:7\"\n{more}"));
+        testbed.init();
+        let options = ["--ttl", "20s", "job"];
         let _job = Job::start(&testbed, &options, &format!("echo; {WAIT}"));
         let site = Site::open(&testbed, &["127.0.0.1:0"]);
         browser.open_tab(&format!("http://{}/", site.address));
