@@ -147,13 +147,18 @@ async fn a_server_that_was_busy_gets_the_entry_and_the_deadline_stays() {
         counters.iter().sum()
     };
     let (counted, extended) = (counters(&mut client), router.stats().extended);
-    let guard = router.acquire(KEY).ttl(TTL).await.unwrap();
-    let deadline = guard.valid_until();
-    // Blocking, so that the confirmation begins after the rival's entry is gone.
-    wait_until(TEST_TIMEOUT, "it has refused", || {
-        counters(&mut client) > counted
+    // No grant, and so no confirmation, comes before the rival's entry is gone.
+    servers[..SLOW].iter().for_each(RedisServer::freeze);
+    let (guard, ()) = tokio::join!(router.acquire(KEY).ttl(TTL), async {
+        eventually(TEST_TIMEOUT, "it has refused", || {
+            counters(&mut client) > counted
+        })
+        .await;
+        let () = client.del(&entry).unwrap();
+        servers[..SLOW].iter().for_each(RedisServer::thaw);
     });
-    let () = client.del(&entry).unwrap();
+    let guard = guard.unwrap();
+    let deadline = guard.valid_until();
     eventually(TEST_TIMEOUT, "the entry is created and confirmed", || {
         router.stats().extended == extended + 2
     })
