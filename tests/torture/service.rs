@@ -112,6 +112,7 @@ fn round(seed: u64, event: Event) -> Arc<Ledger> {
         application.join().unwrap();
     }
     ledger.check_winners();
+    ledger.check_timeouts();
     leftovers::check(&servers, heap, APPLICATIONS, &ledger);
     bursts::run(seed, &ledger);
     ledger

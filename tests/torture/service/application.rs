@@ -29,6 +29,9 @@ pub(super) const LONG_WORK: Duration = Duration::from_secs(4);
 /// A call starves if it waits this long. Its fair wait is below 0.3 s.
 const STARVATION_TIMEOUT: Duration = Duration::from_millis(2_500);
 
+const BLOCKING_APPLICATION: usize = 0;
+const SLOW_APPLICATION: usize = 1;
+
 const JOB_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) const MODES: [&str; 2] = ["sharded", "quorum"];
@@ -56,7 +59,8 @@ impl Application {
     pub(super) async fn run(self, seed: u64) {
         let mut habits = vec![Habit::Hold; 8];
         habits.extend([Habit::Cancel, Habit::Burst, Habit::Watch]);
-        habits.extend([Habit::Block, Habit::ConsumeSlowly].get(self.index));
+        habits.extend((self.index == BLOCKING_APPLICATION).then_some(Habit::Block));
+        habits.extend((self.index == SLOW_APPLICATION).then_some(Habit::ConsumeSlowly));
         for mode in MODES {
             habits.push(Habit::Contend(mode, &[Kind::Exclusive, Kind::Shared]));
             habits.push(Habit::Contend(
@@ -211,12 +215,17 @@ impl Application {
             Kind::Shared => (1, 100),
             _ => (100, 100),
         };
+        let called = Instant::now();
         match kind.lock(&self.router, &key, STARVATION_TIMEOUT).await {
             Ok(held) => {
-                let work = self.work(&key, &held, ms(50));
+                let (granted, work) = (Instant::now(), self.work(&key, &held, ms(50)));
                 self.ledger.occupy(&key, usage, work).await;
+                // tokio leaves a task that is woken just as its worker blocks with that worker.
+                if self.index == BLOCKING_APPLICATION && granted.elapsed() >= LONG_WORK {
+                    self.ledger.record_stuck_holder(key, granted);
+                }
             }
-            Err(error) => self.ledger.report(Finding::Starved, format!("{error:#}")),
+            Err(error) => self.ledger.record_timeout(key, called, error),
         }
     }
 

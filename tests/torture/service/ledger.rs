@@ -1,6 +1,7 @@
 //! What the applications of a round have experienced, and the verdict on it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -47,6 +48,10 @@ pub(super) struct Ledger {
     winners: Mutex<BTreeMap<String, usize>>,
     /// How much of each contended key is in use.
     occupancy: Mutex<BTreeMap<String, u16>>,
+    /// The calls for a hot key that have failed.
+    timeouts: Mutex<Vec<(String, Range<Instant>, Error)>>,
+    /// The holds of a hot key that lasted for as long as their application blocked its worker.
+    stuck_holders: Mutex<Vec<(String, Range<Instant>)>>,
 }
 
 #[derive(Debug, Default)]
@@ -121,6 +126,27 @@ impl Ledger {
                 0 => self.report(Finding::NoWinner, key),
                 1 => {}
                 _ => self.report(Finding::Overlap, key),
+            }
+        }
+    }
+
+    pub(super) fn record_timeout(&self, key: String, called: Instant, error: Error) {
+        (self.timeouts.lock()).push((key, called..Instant::now(), error));
+    }
+
+    pub(super) fn record_stuck_holder(&self, key: String, granted: Instant) {
+        (self.stuck_holders.lock()).push((key, granted..Instant::now()));
+    }
+
+    /// Reports each failed call for a hot key, unless a stuck holder had the key for most of its wait.
+    pub(super) fn check_timeouts(&self) {
+        for (key, wait, error) in self.timeouts.lock().drain(..) {
+            let explains = |(held_key, hold): &(String, Range<Instant>)| {
+                let overlap = hold.end.min(wait.end) - hold.start.max(wait.start);
+                *held_key == key && overlap > (wait.end - wait.start) / 2
+            };
+            if !(error.is_contention() && self.stuck_holders.lock().iter().any(explains)) {
+                self.report(Finding::Starved, format!("{error:#}"));
             }
         }
     }
