@@ -10,6 +10,7 @@
 )]
 
 mod blocking;
+mod busy_keys;
 mod busy_thread;
 mod locks;
 mod passing;
@@ -24,6 +25,7 @@ use ringlock_servers::process::{ServerProcess, free_port};
 use ringlock_servers::proxy::{Mode, Proxy};
 use tokio::runtime::Runtime;
 
+use crate::busy_keys::Hot;
 use crate::throughput::Pattern::{
     self, Contended, Guards, SelectsOnLost, Stream, StreamInMain, Tasks, Yields,
 };
@@ -42,6 +44,9 @@ enum Load {
     Scope(Pattern, usize),
     /// This many calls in flight, each on one server.
     Sharded(Pattern, usize),
+    /// This many routers compete, each on all servers.
+    Hot(Hot, usize),
+    Waiters,
     SmallStreams,
     BlockingMany,
     BlockingWait,
@@ -74,8 +79,10 @@ impl Load {
 /// The units of the scenes that measure throughput.
 const RATE: &str = "locks/s, µs of client CPU per lock";
 
+const COSTS: &str = "grants/s; per grant: µs of client CPU, µs of server CPU, commands";
+
 /// The name, the units, the servers, the rounds and the load of each scene.
-const SCENES: [(&str, &str, usize, usize, Load); 27] = [
+const SCENES: [(&str, &str, usize, usize, Load); 35] = [
     ("scope-1", RATE, 1, 7, Load::Scope(Tasks, 1)),
     ("scope-16", RATE, 1, 7, Load::Scope(Tasks, 16)),
     ("scope-256", RATE, 1, 7, Load::Scope(Tasks, 256)),
@@ -99,7 +106,15 @@ const SCENES: [(&str, &str, usize, usize, Load); 27] = [
     ("lost-256", RATE, 1, 7, Load::Scope(SelectsOnLost, 256)),
     ("yield-256", RATE, 1, 7, Load::Scope(Yields, 256)),
     ("guard-256", RATE, 1, 7, Load::Scope(Guards, 256)),
-    ("contended-256", RATE, 1, 7, Load::Scope(Contended, 256)),
+    ("contended-256", RATE, 1, 15, Load::Scope(Contended, 256)),
+    ("contended-stream", "bytes per key", 1, 3, Load::Waiters),
+    ("hot-4", COSTS, 1, 7, Load::Hot(Hot::Key, 4)),
+    ("hot-40", COSTS, 1, 7, Load::Hot(Hot::Key, 40)),
+    ("hot-quorum-4", COSTS, 3, 7, Load::Hot(Hot::Key, 4)),
+    ("hot-quorum-40", COSTS, 3, 7, Load::Hot(Hot::Key, 40)),
+    ("hot-brief", COSTS, 1, 7, Load::Hot(Hot::KeyWithoutHold, 4)),
+    ("hot-permits-4", COSTS, 1, 7, Load::Hot(Hot::Permits, 4)),
+    ("hot-permits-40", COSTS, 1, 7, Load::Hot(Hot::Permits, 40)),
     ("wait", "µs", 1, 5, Load::Wait),
     ("idle", "wake-ups/s", 1, 1, Load::Idle),
     ("leases", "leases kept", 3, 3, Load::Leases),
@@ -247,6 +262,13 @@ fn measure(load: Load, urls: &[String]) -> Vec<f64> {
     vec![match load {
         Load::Scope(own, calls) => return throughput(own, calls, urls.len()),
         Load::Sharded(own, calls) => return throughput(own, calls, 1),
+        Load::Hot(hot, routers) => {
+            return runtime().block_on(busy_keys::contend(urls, hot, routers));
+        }
+        Load::Waiters => {
+            return runtime()
+                .block_on(async { busy_keys::memory_of_waiters(connect(1).await).await });
+        }
         Load::SmallStreams => {
             return busy_thread::measure(builder(urls), if is_reference { 1 } else { 4 });
         }

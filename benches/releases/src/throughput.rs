@@ -137,8 +137,7 @@ pub(crate) async fn measure(router: Router, pattern: Pattern, calls: usize) -> V
     }
     let sample = async |at: Instant| {
         tokio::time::sleep_until(at.into()).await;
-        let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime));
-        (Instant::now(), cpu.unwrap(), run.grants())
+        (Instant::now(), cpu_time(), run.grants())
     };
     let samples = async { (sample(run.end - TURN).await, sample(run.end).await) };
     let in_main = async {
@@ -158,4 +157,8 @@ pub(crate) async fn measure(router: Router, pattern: Pattern, calls: usize) -> V
         locks / (last.0 - first.0).as_secs_f64(),
         (last.1 - first.1).as_secs_f64() * 1e6 / locks,
     ]
+}
+
+pub(crate) fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap()
 }
