@@ -21,6 +21,7 @@ pub(super) mod lane;
 pub(super) mod locks;
 mod mailbox;
 pub(super) mod place;
+mod timer;
 pub(super) mod wait;
 mod watches;
 

@@ -1,6 +1,6 @@
 //! Tracks *streaks*, consecutive grants of a key to this process, to decide when to yield the key.
 //!
-//! Waiting processes normally form a FIFO queue (`acquire/fifo.rs`), which a caller joins if it
+//! Waiting processes normally form a FIFO queue (`acquire/waiting/place.rs`), which a caller joins if it
 //! continues a streak. The pauses computed here are the fallback for calls that join no queue.
 //!
 //! A release and the acquire that follows it use one connection, so other processes

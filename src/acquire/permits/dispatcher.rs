@@ -47,7 +47,7 @@ type Lane = lane::Lane<AcquirePermitCall>;
 type Callers = lane::State<AcquirePermitCall>;
 
 /// Serves the `lane` that the `first` call has opened. Never completes.
-pub(super) async fn serve_all(first: Arc<AcquirePermitCall>, lane: &Lane) {
+pub(super) async fn serve_all(first: &AcquirePermitCall, lane: &Lane) {
     let mut unit = first.without_deadline();
     unit.weight = 1;
     serve(lane, &unit, ANY_WEIGHT).await;
@@ -73,14 +73,14 @@ fn serve<'a>(lane: &'a Lane, unit: &'a AcquirePermitCall, below: u16) -> BoxFutu
 impl Callers {
     /// Returns the weight of the first caller that needs fewer than `below` permits.
     fn first_weight(&self, below: u16) -> Option<u16> {
-        let mut weights = self.waiting.values().map(|it| it.demand.weight);
+        let mut weights = self.waiting.values().map(|it| it.member.weight);
         weights.find(|&it| it < below)
     }
 
     /// Returns the times of the caller that gives up next, among those that need fewer than `below` permits.
     fn most_urgent(&self, below: u16) -> CallTimes {
         let in_time = self.deadlines.range((clock::now(), Default::default())..);
-        let mut calls = in_time.map(|(_, id)| &self.waiting[id].demand);
+        let mut calls = in_time.map(|(_, id)| &self.waiting[id].member);
         let call = calls.find(|it| it.weight < below);
         call.map(|it| it.call().times()).unwrap_or_default()
     }
@@ -90,7 +90,7 @@ impl Callers {
 fn fail_each(lane: &Lane, check: impl Fn(&AcquirePermitCall) -> Option<Error>) {
     let mut state = lane.state.lock();
     let callers = state.waiting.iter();
-    let failed: Vec<_> = (callers.filter_map(|(&id, it)| Some((id, check(&it.demand)?)))).collect();
+    let failed: Vec<_> = (callers.filter_map(|(&id, it)| Some((id, check(&it.member)?)))).collect();
     (failed.into_iter()).for_each(|(id, error)| state.finish(id, Err(error)));
     lane.notify();
 }
@@ -100,7 +100,7 @@ fn fail_each(lane: &Lane, check: impl Fn(&AcquirePermitCall) -> Option<Error>) {
 fn deliver(lane: &Lane, call: &AcquirePermitCall, result: Result<Vec<Guard>, Error>) {
     let first = |callers: &Callers| {
         let mut all = callers.waiting.iter();
-        all.find_map(|(&id, it)| it.demand.has_terms_of(call).then_some(id))
+        all.find_map(|(&id, it)| it.member.has_terms_of(call).then_some(id))
     };
     lane.deliver(first, result.map(|guards| (guards, None)));
     lane.notify();
@@ -156,7 +156,7 @@ impl<'a> Dispatcher<'a> {
             let first = state
                 .waiting
                 .values_mut()
-                .find(|it| it.demand.weight < below);
+                .find(|it| it.member.weight < below);
             let refusal = first.and_then(|it| it.refusal.take());
             let is_busy = state.obstacle.iter().any(Error::is_contention);
             (refusal, is_busy.then_some(Join::Always))
@@ -319,11 +319,11 @@ impl<'a> Dispatcher<'a> {
             let (mut state, mut fits) = (self.lane.state.lock(), room.admit());
             state.prune(clock::now());
             let callers = state.waiting.values_mut();
-            let callers = callers.filter(|it| it.demand.weight < self.below);
-            let calls = callers.take_while(|it| fits(it.demand.weight, it.attempts));
+            let callers = callers.filter(|it| it.member.weight < self.below);
+            let calls = callers.take_while(|it| fits(it.member.weight, it.attempts));
             let calls = calls.map(|caller| {
                 (caller.attempts, caller.refusal) = (caller.attempts + 1, None);
-                Arc::clone(&caller.demand)
+                Arc::clone(&caller.member)
             });
             (Vec::from_iter(calls), self.lane.start_batch(&mut state))
         };

@@ -1,7 +1,5 @@
 //! How a call for permits waits (U8).
 
-use std::sync::Arc;
-
 use futures_util::future::BoxFuture;
 
 use crate::acquire::call::{AcquireCall, Turn};
@@ -68,7 +66,7 @@ impl Demand for AcquirePermitCall {
         self.each.retry.retry_delay.is_none()
     }
 
-    fn serve(self: Arc<Self>, lane: &Lane<Self>) -> BoxFuture<'_, ()> {
+    fn serve<'a>(&'a self, lane: &'a Lane<Self>) -> BoxFuture<'a, ()> {
         if self.is_batched() {
             Box::pin(dispatcher::serve_all(self, lane))
         } else {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::acquire::call::Turn;
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::waiting::lane::{
-    CallerId, Demand, Lane, Served, State, TIDY_INTERVAL, Waiting,
+    CallerId, Demand, Lane, Member, Served, State, TIDY_INTERVAL, Waiting,
 };
 use crate::acquire::waiting::mailbox::Mailbox;
 use crate::clock;
@@ -40,9 +40,8 @@ pub(in crate::acquire) struct Tries {
 /// Dropping a caller leaves the lane, and releases an uncollected grant.
 pub(in crate::acquire) struct Caller<D: Demand> {
     lane: Arc<Lane<D>>,
-    demand: Arc<D>,
+    member: Arc<Member<D>>,
     id: CallerId,
-    mailbox: Arc<Mailbox>,
 }
 
 impl Arrival {
@@ -56,34 +55,30 @@ impl Arrival {
 
     /// Adds the call to the lane for its `demand`, which it opens if necessary.
     pub(in crate::acquire) fn join<D: Demand>(self, demand: D, tries: Tries) -> Caller<D> {
-        let (demand, now) = (Arc::new(demand), clock::now());
-        let (call, mailbox) = (demand.call(), Arc::<Mailbox>::default());
+        let (limits, now) = (demand.call().limits, clock::now());
+        let member = Arc::new(Member {
+            demand,
+            gives_up_at: limits.answer_by().unwrap_or(Instant::MAX),
+            collection_time: collection_time(tries.late.unwrap_or_default()).min(limits.ttl.get()),
+            mailbox: Mailbox::default(),
+        });
         let waiting = Waiting {
-            demand: Arc::clone(&demand),
+            member: Arc::clone(&member),
             refusal: self.refusal,
             attempts: tries.attempts,
-            gives_up_at: call.limits.answer_by().unwrap_or(Instant::MAX),
-            collection_time: collection_time(tries.late.unwrap_or_default())
-                .min(call.limits.ttl.get()),
-            mailbox: Arc::clone(&mailbox),
         };
-        let open = |turn| Lane::new(&demand, turn);
+        let open = |turn| Lane::new(&member, turn);
         let push =
             |lane: &Lane<D>| (lane.state.lock()).push(waiting, tries.arrived, self.held_until, now);
-        let queues = &call.call.leases.queues;
-        let (lane, (id, sooner), turn) = queues.with_successor(demand.queue_id(), now, open, push);
+        let queues = &member.call().call.leases.queues;
+        let (lane, (id, sooner), turn) = queues.with_successor(member.queue_id(), now, open, push);
         turn.into_iter().for_each(|it| lane.take_turn(it, false));
         drop(self.turn);
         if lane.is_batched || lane.state.lock().has_work_for(id) {
             lane.notify();
         }
         sooner.into_iter().for_each(|time| lane.remind(time));
-        Caller {
-            lane,
-            demand,
-            id,
-            mailbox,
-        }
+        Caller { lane, member, id }
     }
 }
 
@@ -107,7 +102,7 @@ impl<D: Demand> State<D> {
         // The refusal would be outdated by the time that the caller is served.
         waiting.refusal.take_if(|_| !is_first);
         // A caller with a short wait keeps half of it for an attempt.
-        let half = waiting.gives_up_at.saturating_since(now) / 2;
+        let half = waiting.member.gives_up_at.saturating_since(now) / 2;
         let limit = now + TIDY_INTERVAL.min(half);
         let mut due = held_until.unwrap_or(Instant::MAX);
         if let (Some(_), ends_at) = &mut self.callers_turn
@@ -115,7 +110,9 @@ impl<D: Demand> State<D> {
         {
             (*ends_at, due) = (limit, limit.min(due));
         }
-        self.deadlines.insert((waiting.gives_up_at, id));
+        if waiting.member.is_batched() {
+            self.deadlines.insert((waiting.member.gives_up_at, id));
+        }
         self.waiting.insert(id, waiting);
         let sooner = (due < self.tidy_at).then_some(due);
         self.tidy_at = self.tidy_at.min(due);
@@ -126,7 +123,7 @@ impl<D: Demand> State<D> {
     fn has_work_for(&self, id: CallerId) -> bool {
         let first = self.waiting.first_key_value().filter(|it| *it.0 == id);
         first.is_some_and(|(_, it)| {
-            self.callers_turn.0.is_none() || it.demand.call().call.is_shared()
+            self.callers_turn.0.is_none() || it.member.call().call.is_shared()
         })
     }
 }
@@ -138,12 +135,12 @@ impl<D: Demand> Caller<D> {
         &self,
         tries: &mut Tries,
     ) -> Result<Option<Served<D::Grant>>, Error> {
-        let (call, leases) = (self.demand.call(), &self.lane.leases);
+        let (call, leases) = (self.member.call(), &self.lane.leases);
         let _waiting = leases.counters().waiting.enter();
         let suspended = leases.active_calls.suspend();
         let mut limit = call.limits.deadline;
         let ((attempts, result), called_at) = loop {
-            let outcome = poll_fn(|context| self.mailbox.poll(context));
+            let outcome = poll_fn(|context| self.member.mailbox.poll(context));
             match clock::within(limit, outcome).await {
                 Some(outcome) => break outcome,
                 None => limit = Some(self.time_out_or_wait()),
@@ -162,7 +159,7 @@ impl<D: Demand> Caller<D> {
 
     /// Handles the call's deadline. Returns until when to wait for the result.
     fn time_out_or_wait(&self) -> Instant {
-        let (call, now) = (self.demand.call(), clock::now());
+        let (call, now) = (self.member.call(), clock::now());
         let holder = self.lane.leases.queues.holder(self.lane.queue_id);
         let held = holder.filter(|it| it.check(now).is_none());
         let held = held.map(|lease| call.held_by(&lease, now));
@@ -175,8 +172,8 @@ impl<D: Demand> Caller<D> {
             || self.lane.is_batched && state.batches > 0;
         let limit = match state.served == Some(self.id) {
             // The lane's runtime may have stopped.
-            true => waiting.gives_up_at + call.longest_attempt(),
-            false if awaits_reply => waiting.gives_up_at,
+            true => waiting.member.gives_up_at + call.longest_attempt(),
+            false if awaits_reply => waiting.member.gives_up_at,
             false => now,
         };
         if now < limit {
@@ -206,8 +203,9 @@ impl<D: Demand> Drop for Caller<D> {
         state.finish(self.id, Ok(()));
         let grant = state.grants.remove(&self.id);
         // A reader that has waited behind this caller may now join others.
-        let is_reader = |it: &Waiting<D>| it.demand.call().call.is_shared();
-        let has_work = state.is_abandoned() || state.waiting.values().next().is_some_and(is_reader);
+        let first = state.waiting.values().next();
+        let has_work =
+            state.is_abandoned() || first.is_some_and(|it| it.member.call().call.is_shared());
         let is_empty = state.is_empty();
         drop(state);
         drop(grant);

@@ -10,7 +10,7 @@ use crate::acquire::call::{AcquireCall, Turn};
 use crate::acquire::failure::FailedAttempt;
 use crate::acquire::restart::Restarts;
 use crate::acquire::retry::Limits;
-use crate::acquire::waiting::lane::{CallerId, Demand, Lane};
+use crate::acquire::waiting::lane::{CallerId, Demand, Lane, Member};
 use crate::acquire::waiting::wait::{Progress, Wait};
 use crate::clock;
 use crate::error::Error;
@@ -65,7 +65,7 @@ pub(in crate::acquire) async fn serve<D: Attempts>(lane: &Lane<D>) {
 }
 
 fn share_with_first<D: Attempts>(lane: &Lane<D>) {
-    let first = (lane.state.lock().waiting.values().next()).map(|it| Arc::clone(&it.demand));
+    let first = (lane.state.lock().waiting.values().next()).map(|it| Arc::clone(&it.member));
     first.inspect(|it| it.share(lane));
 }
 
@@ -76,17 +76,17 @@ async fn serve_first<'a, D: Attempts>(
     turn: &mut Turn,
     wait: &mut Option<Box<Wait<'a>>>,
 ) -> bool {
-    let Some((id, demand, mut round, _batch)) = start_round(lane) else {
+    let Some((id, member, mut round, _batch)) = start_round(lane) else {
         return false;
     };
     let result = tokio::select! {
         biased;
         () = lane.until(|state| state.is_abandoned()) => return true,
-        result = win(lane, &*demand, turn, wait, &mut round) => result,
+        result = win(lane, &member.demand, turn, wait, &mut round) => result,
     };
     let result = result.and_then(|grant| {
         *wait = None;
-        demand.hand_over(grant, turn.take())
+        member.hand_over(grant, turn.take())
     });
     let mut state = lane.state.lock();
     state.set_attempts(round.attempts);
@@ -101,42 +101,28 @@ async fn serve_first<'a, D: Attempts>(
 }
 
 /// What is known before the attempts for one caller.
-#[derive(Default)]
 pub(in crate::acquire) struct Round {
     pub(in crate::acquire) attempts: u32,
     /// The last attempt, if its failure is yet to be handled.
     pub(in crate::acquire) refusal: Option<Box<FailedAttempt>>,
     /// Why the caller has waited so far.
     pub(in crate::acquire) reason: Option<Error>,
-    /// Whether to stop at a refusal after which the call [needs a lane](AcquireCall::needs_lane), and that refusal.
-    pub(in crate::acquire) may_need_lane: bool,
-    pub(in crate::acquire) for_lane: Option<Box<FailedAttempt>>,
 }
 
-impl Round {
-    fn take_for_lane(&mut self, call: &AcquireCall<'_>) -> Option<&FailedAttempt> {
-        self.for_lane = self.refusal.take_if(|it| {
-            self.may_need_lane && !call.is_final(it, self.attempts) && call.needs_lane(it)
-        });
-        self.for_lane.as_deref()
-    }
-}
-
-fn start_round<D: Demand>(lane: &Lane<D>) -> Option<(CallerId, Arc<D>, Round, impl Sized)> {
+fn start_round<D: Demand>(lane: &Lane<D>) -> Option<(CallerId, Arc<Member<D>>, Round, impl Sized)> {
     let mut state = lane.state.lock();
     state.prune(clock::now());
     let (&id, first) = state.waiting.iter_mut().next()?;
-    let (demand, attempts) = (Arc::clone(&first.demand), first.attempts);
+    let (member, attempts) = (Arc::clone(&first.member), first.attempts);
     let refusal = take(&mut first.refusal);
     state.served = Some(id);
-    let reason = state.reason(id, &demand.call());
+    let reason = state.reason(id, &member.call());
     let round = Round {
         attempts,
         reason: reason.filter(|_| refusal.is_none()),
         refusal,
-        ..Round::default()
     };
-    Some((id, demand, round, lane.start_batch(&mut state)))
+    Some((id, member, round, lane.start_batch(&mut state)))
 }
 
 /// Gets a grant for the caller that the lane serves. A new turn may have to let other processes go first (U3).
@@ -173,7 +159,8 @@ async fn win<'a, D: Attempts>(
         lane.state.lock().note_held();
         (wait.waiter).give_way(must_queue, pause.unwrap_or_default(), clock::now());
     }
-    Box::pin(retry(demand, wait, turn, round, Some(lane))).await
+    let attempted = Box::pin(retry(demand, wait, turn, round, Some(lane))).await?;
+    attempted.map_err(|failed| failed.error)
 }
 
 /// Completes if the caller that the lane serves has been polled since the last such call. Otherwise dismisses it.
@@ -182,7 +169,7 @@ async fn confirm_caller<D: Demand>(lane: &Lane<D>) {
         let (mut state, now) = (lane.state.lock(), clock::now());
         match state.served.and_then(|id| state.waiting.get_key_value(&id)) {
             Some((&id, caller)) if caller.is_absent(now) => state.finish(id, Ok(())),
-            Some((_, caller)) => return caller.mailbox.call(now),
+            Some((_, caller)) => return caller.member.mailbox.call(now),
             None => {}
         }
     }
@@ -191,13 +178,14 @@ async fn confirm_caller<D: Demand>(lane: &Lane<D>) {
 }
 
 /// Waits and attempts until the demand is granted, or a limit is reached. Tells the caller's `lane` why it waits.
+/// Without a lane, returns the first refusal after which the call [needs one](AcquireCall::needs_lane).
 pub(in crate::acquire) async fn retry<D: Attempts>(
     demand: &D,
     wait: &mut Wait<'_>,
     turn: &mut Turn,
     round: &mut Round,
     lane: Option<&Lane<D>>,
-) -> Result<D::Grant, Error> {
+) -> Attempted<D::Grant> {
     let call = demand.call();
     let leases = &call.call.leases;
     let mut restarts = Restarts::new(call.limits, call.restart_deadline());
@@ -260,12 +248,12 @@ pub(in crate::acquire) async fn retry<D: Attempts>(
         match Box::pin(attempt).await? {
             Ok(grant) => {
                 wait.on_granted(Default::default());
-                return Ok(grant);
+                return Ok(Ok(grant));
+            }
+            Err(failed) if lane.is_none() && call.needs_lane(&failed, round.attempts) => {
+                return Ok(Err(failed));
             }
             Err(failed) => round.refusal = Some(failed),
-        }
-        if let Some(failed) = round.take_for_lane(&call) {
-            return Err(failed.error.clone());
         }
     }
 }

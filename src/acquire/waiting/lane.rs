@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::poll_fn;
 use std::mem::{DropGuard, take};
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
@@ -35,7 +36,6 @@ use crate::lease::closing::outstanding::Outstanding;
 use crate::lease::leases::Leases;
 use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::local_queue::{QueueId, Successor};
-use crate::lease::scheduler::Due;
 use crate::lease::state::Lease;
 use crate::proto::operation::waiting::collection_time;
 use crate::proto::time::Instant;
@@ -67,7 +67,7 @@ pub(in crate::acquire) trait Demand: Send + Sync + Sized + 'static {
     }
 
     /// Serves the `lane` that this caller has opened. Never completes.
-    fn serve(self: Arc<Self>, lane: &Lane<Self>) -> BoxFuture<'_, ()>;
+    fn serve<'a>(&'a self, lane: &'a Lane<Self>) -> BoxFuture<'a, ()>;
 }
 
 /// When a call arrived, and a serial number.
@@ -79,15 +79,17 @@ pub(in crate::acquire) struct Lane<D: Demand> {
     pub(super) is_batched: bool,
     pub(in crate::acquire) state: Mutex<State<D>>,
     /// The caller that has opened the lane.
-    first: Arc<D>,
-    this: Weak<Self>,
-    task: OnceLock<Arc<InlineTask>>,
+    first: Arc<Member<D>>,
+    pub(super) this: Weak<Self>,
+    pub(super) task: OnceLock<Arc<InlineTask>>,
 }
 
 pub(in crate::acquire) struct State<D: Demand> {
     pub(in crate::acquire) waiting: BTreeMap<CallerId, Waiting<D>>,
+    /// Boxed, because a map reserves room for eleven values.
+    pub(super) grants: BTreeMap<CallerId, Box<Uncollected<D::Grant>>>,
+    /// When the callers of a batched lane give up. In other lanes, only the first caller's time matters.
     pub(in crate::acquire) deadlines: BTreeSet<(Instant, CallerId)>,
-    pub(super) grants: BTreeMap<CallerId, Uncollected<D::Grant>>,
     /// Why the callers wait, unless this process has held the key since.
     pub(in crate::acquire) obstacle: Option<Error>,
     /// The serial number of the last caller, and of the last one that has seen this process hold the key.
@@ -108,18 +110,31 @@ pub(in crate::acquire) struct State<D: Demand> {
     pub(super) batches: usize,
     /// Makes `drained` wait for the current batch, which may have a grant for a canceled call.
     pub(super) canceled: Option<Outstanding>,
-    is_closed: bool,
+    pub(super) is_closed: bool,
 }
 
-pub(in crate::acquire) struct Waiting<D> {
-    pub(in crate::acquire) demand: Arc<D>,
-    /// The caller's own attempt, until the lane has taken it into account.
-    pub(in crate::acquire) refusal: Option<Box<FailedAttempt>>,
-    pub(in crate::acquire) attempts: u32,
+/// What a caller shares with its lane: its demand, and where it awaits the result.
+pub(in crate::acquire) struct Member<D> {
+    pub(super) demand: D,
     /// When the caller has given up, even if it has not been polled.
     pub(super) gives_up_at: Instant,
     pub(super) collection_time: Duration,
-    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) mailbox: Mailbox,
+}
+
+impl<D> Deref for Member<D> {
+    type Target = D;
+
+    fn deref(&self) -> &D {
+        &self.demand
+    }
+}
+
+pub(in crate::acquire) struct Waiting<D> {
+    pub(in crate::acquire) member: Arc<Member<D>>,
+    /// The caller's own attempt, until the lane has taken it into account.
+    pub(in crate::acquire) refusal: Option<Box<FailedAttempt>>,
+    pub(in crate::acquire) attempts: u32,
 }
 
 impl<D: Demand> Waiting<D> {
@@ -127,13 +142,13 @@ impl<D: Demand> Waiting<D> {
     /// not be in a stream, which may be polled for the attempt and then not for a long time.
     fn can_use(&self, ticket: &Ticket<Lease>) -> bool {
         self.refusal.is_none()
-            && self.demand.can_use(ticket)
-            && (ticket.idle.is_some() || self.mailbox.is_task())
+            && self.member.can_use(ticket)
+            && (ticket.idle.is_some() || self.member.mailbox.is_task())
     }
 
     /// Returns true if the caller has ignored a roll call.
     pub(super) fn is_absent(&self, now: Instant) -> bool {
-        self.mailbox.unread_for(now) >= self.collection_time / 2
+        self.member.mailbox.unread_for(now) >= self.member.collection_time / 2
     }
 }
 
@@ -173,15 +188,15 @@ impl<D: Demand> State<D> {
     /// Removes a caller, and tells it `result`.
     pub(in crate::acquire) fn finish(&mut self, id: CallerId, result: Result<(), Error>) {
         if let Some(waiting) = self.waiting.remove(&id) {
-            self.deadlines.remove(&(waiting.gives_up_at, id));
+            self.deadlines.remove(&(waiting.member.gives_up_at, id));
             self.changes += 1;
-            waiting.mailbox.send((waiting.attempts, result));
+            waiting.member.mailbox.send((waiting.attempts, result));
         }
     }
 
     /// Leaves something for a waiting caller to collect.
     fn serve(&mut self, id: CallerId, served: Served<D::Grant>, now: Instant) {
-        let time = self.waiting[&id].collection_time;
+        let time = self.waiting[&id].member.collection_time;
         let step = TIDY_INTERVAL.min(time / 2);
         let uncollected = Uncollected {
             served,
@@ -190,30 +205,23 @@ impl<D: Demand> State<D> {
             rest: time - step,
         };
         self.tidy_at = self.tidy_at.min(uncollected.due);
-        self.grants.insert(id, uncollected);
+        self.grants.insert(id, Box::new(uncollected));
         self.finish(id, Ok(()));
     }
 
     /// Removes what has awaited its caller for too long, or while callers that were woken later have been polled.
-    fn take_missed(
-        &mut self,
-        now: Instant,
-        is_batched: bool,
-    ) -> Vec<(CallerId, Uncollected<D::Grant>)> {
-        let is_polled = |it: &Waiting<D>| it.mailbox.unread_for(now).is_zero();
-        let is_missed = |it: &Uncollected<_>| {
-            it.rest.is_zero()
-                || it.has_called && !is_batched && self.waiting.values().any(is_polled)
-        };
-        let missed = Vec::from_iter(
-            self.grants
-                .extract_if(.., |_, it| it.due <= now && is_missed(it)),
-        );
+    fn take_missed(&mut self, now: Instant, is_batched: bool) -> Vec<Served<D::Grant>> {
+        let is_any_polled =
+            || (self.waiting.values()).any(|it| it.member.mailbox.unread_for(now).is_zero());
+        let missed = self.grants.extract_if(.., |_, it| {
+            it.due <= now && (it.rest.is_zero() || it.has_called && !is_batched && is_any_polled())
+        });
+        let missed = Vec::from_iter(missed.map(|(_, it)| it.served));
         while let Some((&id, first)) = self.waiting.first_key_value()
             && !missed.is_empty()
             && !is_batched
             && self.served != Some(id)
-            && first.mailbox.unread_for(now) >= TIDY_INTERVAL
+            && first.member.mailbox.unread_for(now) >= TIDY_INTERVAL
         {
             self.finish(id, Ok(()));
         }
@@ -221,7 +229,9 @@ impl<D: Demand> State<D> {
         let calls = now >= self.next_roll_call && self.grants.values().any(|it| it.due <= now);
         if calls {
             self.next_roll_call = now + ROLL_CALL_INTERVAL.mul_f64(self.waiting.len() as f64);
-            self.waiting.values().for_each(|it| it.mailbox.call(now));
+            self.waiting
+                .values()
+                .for_each(|it| it.member.mailbox.call(now));
         }
         for late in self.grants.values_mut().filter(|it| it.due <= now) {
             let step = TIDY_INTERVAL.min(late.rest);
@@ -242,7 +252,7 @@ impl<D: Demand> State<D> {
     }
 
     pub(super) fn time_out(&mut self, id: CallerId) {
-        if let Some(call) = self.waiting.get(&id).map(|it| it.demand.call()) {
+        if let Some(call) = self.waiting.get(&id).map(|it| it.member.call()) {
             let error = self.reason(id, &call).unwrap_or_else(|| call.unanswered());
             self.finish(id, Err(error));
         }
@@ -253,16 +263,21 @@ impl<D: Demand> State<D> {
         while let Some(&(_, id)) = self.deadlines.first().filter(|it| it.0 <= now) {
             self.time_out(id);
         }
-        while let Some((&id, _)) = (self.waiting.first_key_value()).filter(|it| it.1.is_absent(now))
-        {
-            self.finish(id, Ok(()));
+        while let Some((&id, first)) = self.waiting.first_key_value() {
+            if first.member.gives_up_at <= now {
+                self.time_out(id);
+            } else if first.is_absent(now) {
+                self.finish(id, Ok(()));
+            } else {
+                break;
+            }
         }
     }
 }
 
 impl<D: Demand> Lane<D> {
     /// Creates the lane for `first`, during the turn with the number `turn`.
-    pub(super) fn new(first: &Arc<D>, turn: u64) -> Arc<Self> {
+    pub(super) fn new(first: &Arc<Member<D>>, turn: u64) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             leases: Arc::clone(&first.call().call.leases),
             queue_id: first.queue_id(),
@@ -300,7 +315,7 @@ impl<D: Demand> Lane<D> {
             tokio::select! {
                 biased;
                 () = lane.until(|_| leases.lifecycle().check().is_err()) => {}
-                () = Arc::clone(&lane.first).serve(&lane) => {}
+                () = lane.first.serve(&lane) => {}
                 () = lane.end_stalled_turns(), if !lane.is_batched => {}
                 () = lane.tidy_until_empty() => {}
             }
@@ -320,14 +335,6 @@ impl<D: Demand> Lane<D> {
             task.poll_on_executor();
         } else {
             task.poll_here();
-        }
-    }
-
-    /// Makes sure that the lane is tidied at `time`.
-    pub(super) fn remind(&self, time: Instant) {
-        let unstarted = self.this.upgrade().filter(|_| self.task.get().is_none());
-        if !unstarted.is_some_and(|lane| self.leases.context.scheduler.schedule(lane, time)) {
-            self.notify();
         }
     }
 
@@ -429,7 +436,7 @@ impl<D: Demand> Lane<D> {
     }
 
     /// Releases the grants that are not collected in time, and ends the turn of a lapsed lease. Returns when to do so again.
-    fn tidy(&self, now: Instant) -> Instant {
+    pub(super) fn tidy(&self, now: Instant) -> Instant {
         let mut state = self.state.lock();
         let missed = state.take_missed(now, self.is_batched);
         let (_, ends_at) = state.callers_turn;
@@ -501,20 +508,6 @@ impl<D: Demand> Successor<Lease> for Lane<D> {
 
     fn waiting(&self) -> usize {
         self.state.lock().waiting.len()
-    }
-}
-
-/// The timer of a lane whose task has not started.
-impl<D: Demand> Due for Lane<D> {
-    fn run(self: Arc<Self>, _: Instant) -> Option<Instant> {
-        if !self.state.lock().is_closed {
-            self.notify();
-        }
-        None
-    }
-
-    fn give_up(&self) {
-        self.notify();
     }
 }
 

@@ -88,7 +88,7 @@ impl Demand for LockDemand {
             && (ticket.idle.is_some() || !ticket.streak.may_delay_others(max))
     }
 
-    fn serve(self: Arc<Self>, lane: &Lane<Self>) -> BoxFuture<'_, ()> {
+    fn serve<'a>(&'a self, lane: &'a Lane<Self>) -> BoxFuture<'a, ()> {
         Box::pin(in_order::serve(lane))
     }
 }
@@ -133,12 +133,12 @@ fn admit_readers(lane: &Lane<LockDemand>, new_grant: bool) {
         let rest = state.waiting.range((after, Bound::Unbounded));
         let mut rest = rest.filter(|(id, _)| Some(**id) != state.served);
         let Some((&id, next)) = rest.find(|(_, it)| {
-            has_passed_writer |= !it.demand.settings.is_shared();
-            it.demand.settings.is_shared() || !new_grant
+            has_passed_writer |= !it.member.settings.is_shared();
+            it.member.settings.is_shared() || !new_grant
         }) else {
             return;
         };
-        let next = Arc::clone(&next.demand);
+        let next = Arc::clone(&next.member);
         drop(state);
         after = Bound::Excluded(id);
         if new_grant && next.call().is_reader_of_set() {
@@ -202,20 +202,14 @@ impl AcquireCall<'_> {
                     Err(failed) => arrival.refusal = Some(failed),
                 }
             }
-            let refusal = arrival.refusal.as_deref();
-            let is_final = refusal.is_some_and(|it| self.is_final(it, tries.attempts));
-            if is_final || arrival.turn.is_some() && refusal.is_some_and(|it| !self.needs_lane(it))
-            {
-                let mut round = Round {
-                    attempts: tries.attempts,
-                    refusal: arrival.refusal,
-                    reason: has_waited.then(|| self.contended()),
-                    may_need_lane: !is_final,
-                    for_lane: None,
-                };
-                match Box::pin(self.retry_alone(&mut arrival.turn, &mut round, tries)).await {
+            let (attempts, has_turn) = (tries.attempts, arrival.turn.is_some());
+            if let Some(failed) = arrival.refusal.take_if(|it| {
+                self.is_final(it, attempts) || has_turn && !self.needs_lane(it, attempts)
+            }) {
+                let retry = self.retry_alone(&mut arrival.turn, failed, has_waited, tries);
+                match Box::pin(retry).await? {
                     Ok(offer) => return Ok(offer.accept(counters)),
-                    Err(error) => arrival.refusal = Some(round.for_lane.ok_or(error)?),
+                    Err(failed) => arrival.refusal = Some(failed),
                 }
             }
             if arrival.turn.is_some() {
@@ -266,30 +260,40 @@ impl AcquireCall<'_> {
     }
 
     /// Returns true if the call will wait for no other holder after this refusal.
-    pub(super) fn is_final(&self, failed: &FailedAttempt, attempts: u32) -> bool {
+    fn is_final(&self, failed: &FailedAttempt, attempts: u32) -> bool {
         self.bypasses_queue() || self.is_last(attempts) || !failed.error.is_transient()
     }
 
-    /// Returns false for the only caller of a key who has met no holder. It retries by itself, because
-    /// under overload or in an outage a lane for each key would keep ringlock's threads from their other work.
-    pub(super) fn needs_lane(&self, failed: &FailedAttempt) -> bool {
-        failed.error.is_contention() || self.limits.is_of_group || self.lane().is_some()
+    /// Returns true if the call goes on in a lane. The only caller of a key retries by itself until it meets a holder,
+    /// because under overload or in an outage a lane for each key would keep ringlock's threads from their other work.
+    pub(super) fn needs_lane(&self, failed: &FailedAttempt, attempts: u32) -> bool {
+        !self.is_final(failed, attempts)
+            && (failed.error.is_contention() || self.limits.is_of_group || self.lane().is_some())
     }
 
-    /// Handles a refusal outside the lane.
+    /// Handles a refusal outside the lane, in which the call `has_waited` or not.
     async fn retry_alone(
         &self,
         turn: &mut Turn,
-        round: &mut Round,
+        failed: Box<FailedAttempt>,
+        has_waited: bool,
         tries: &mut Tries,
-    ) -> Result<Offer, Error> {
+    ) -> Attempted<Offer> {
         let (leases, pace) = (&self.call.leases, self.call.retry.pace());
         let _waiting = leases.counters().waiting.enter();
         let mut wait = Wait::new(leases, self, pace, Duration::ZERO);
+        let mut round = Round {
+            attempts: tries.attempts,
+            refusal: Some(failed),
+            reason: has_waited.then(|| self.contended()),
+        };
         let demand = self.demand();
-        let result = in_order::retry(&demand, &mut wait, turn, round, None).await;
+        let result = in_order::retry(&demand, &mut wait, turn, &mut round, None).await;
         tries.attempts = round.attempts;
-        demand.hand_over(result?, turn.take())
+        match result? {
+            Ok(offer) => demand.hand_over(offer, turn.take()).map(Ok),
+            Err(failed) => Ok(Err(failed)),
+        }
     }
 
     fn lane(&self) -> Option<Arc<Lane<LockDemand>>> {
