@@ -303,6 +303,8 @@ impl Acquire {
     ///   `max_local_handoffs` times. One whose callers arrive faster than it is served can take
     ///   most turns.
     /// - If a router waits for more than 65,536 keys on one server, the further calls poll.
+    /// - If a call's future is not polled when its turn comes, as in a stream with a slow loop
+    ///   body, other calls go first after 0.1 s.
     ///
     /// Passing a key to another process takes about two round trips, and in a Redis Cluster one
     /// `PUBLISH` over the cluster bus.
@@ -371,8 +373,8 @@ impl Acquire {
     }
 
     /// Sets how long the lease may be renewed, counted from the successful attempt. Defaults to
-    /// `router.max_hold`, which by default is unlimited. Less than 10 ms is rejected with
-    /// [`Error::MaxHold`].
+    /// `router.max_hold`, which by default is unlimited, so a holder that hangs or deadlocks keeps its
+    /// lock. Less than 10 ms is rejected with [`Error::MaxHold`].
     ///
     /// The lease then ends with [`Loss::MaxHold`](crate::Loss::MaxHold), and a [`scope`](Self::scope)
     /// stops its work. The key stays locked until the work has stopped or the guard is dropped, but
@@ -385,6 +387,8 @@ impl Acquire {
     /// Sets how long the process may retain the lease for its next caller. Zero disables retention.
     /// Defaults to `router.retain`, and is capped at the cluster's `max_ttl` minus the TTL. See the
     /// guide's section on [retained leases](crate::guide::performance#retained-leases).
+    ///
+    /// A router retains at most 65,536 leases, and never retains a lease that has been renewed.
     pub fn retain(mut self, time: Duration) -> Self {
         self.rare_mut().retain = Some(time);
         self

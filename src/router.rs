@@ -274,7 +274,8 @@ impl Router {
     /// guard, whose `release` returns `Released::Unknown`.
     ///
     /// # Cancel safety
-    /// Dropping the future drops `work` and releases the lock.
+    /// Dropping the future drops `work` and releases the lock. As after a lost lease, requests that
+    /// `work` has sent may still arrive, and tasks that it has spawned keep running without the lock.
     #[doc(alias("with_lock", "locked", "using", "transaction"))]
     pub async fn scope<T, E: From<Error>>(
         &self,

@@ -208,8 +208,20 @@ settings! {
 impl AcquirePermit {
     /// Sets the number of permits to acquire, all or nothing. Defaults to one.
     ///
-    /// A call holds none of its permits while it waits. Once the calls before it are served, it is served
-    /// within three times the longest hold, provided that smaller calls can wait as long and do not poll.
+    /// A call holds none of its permits while it waits. Once a large call is first in line, it is served
+    /// within three times the longest hold time plus 1 s, provided that the smaller calls can wait that
+    /// long and do not poll with `retry_delay`. Meanwhile, the smaller calls wait even if permits are free.
+    ///
+    /// # Choosing a wait
+    /// If any call on a semaphore has a weight above one, give every call a `wait` of:
+    ///
+    /// ```text
+    /// (rounds + 4 × large calls) × longest hold time
+    /// rounds = routers × callers of the busiest router ÷ permits, rounded up
+    /// ```
+    ///
+    /// For example, 5 routers with 10 callers each need 5 rounds on 10 permits. With one large call and
+    /// hold times of up to 25 s, the wait is (5 + 4) × 25 s = 225 s.
     pub fn weight(mut self, permits: u16) -> Self {
         self.weight = permits;
         self
