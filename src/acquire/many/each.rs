@@ -27,9 +27,10 @@ use crate::runtime::fork::SameProcess;
 /// the [`outcomes`](Self::outcomes), or await a `Vec<(K, Result<Guard, Error>)>` in the order of
 /// the keys.
 ///
-/// The `Vec` arrives only once the slowest key has its result. The call waits for all keys at once. So that it cannot
-/// deadlock, it waits in byte order for a key that another call for several keys has, or readers, or a retained lease.
-/// If such a key stays busy, the following ones are acquired during the last tenth of the wait. To skip busy keys, use
+/// The `Vec` arrives only once the slowest key has its result. The call waits for all keys at once, except where that
+/// could deadlock. If a key is held by another multi-key call, by readers or as a retained lease, the call releases the
+/// keys that follow that key in byte order, and waits for that key alone. If the key stays busy, the following keys are
+/// acquired only during the last tenth of the wait. To skip busy keys, use
 /// [`try_acquire_some`](crate::Router::try_acquire_some).
 ///
 /// The stream waits for all keys at once. A caller that keeps its guards until the stream ends can deadlock with
