@@ -155,6 +155,10 @@ impl Guard {
 
     /// Returns the fencing token, a number that increases with every exclusive grant of the key.
     /// The tokens of shared leases are not ordered among themselves.
+    ///
+    /// Tokens come from a range that routers renew by a majority vote of the nodes. A cluster that has
+    /// lost half of its nodes cannot vote. Each server can then issue at least 37 million more tokens,
+    /// after which it grants no locks until a majority is back.
     #[doc(alias("fencing token", "fencing_token"))]
     pub fn fence(&self) -> Fence {
         self.fence
