@@ -156,8 +156,6 @@ pub struct RouterConfig {
     /// The operator's guarantee that no replica is promoted while its primary may still run. A primary
     /// then goes on granting locks when its replica falls silent. Set it in every process; see the
     /// guide's section on [promotion](crate::guide::deployment#replica-promotion).
-    // Version 0.2.4 rejects a file with this setting.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub manual_promotion: bool,
     /// How long a node with pending lock requests may go without replying. Must be between 1 ms and
     /// half of `ttl`, and is also capped at half of each lease's own TTL. The default is 5% of the

@@ -22,9 +22,9 @@ pub struct Crowd {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyWaiter {
-    /// The process's label, if it has one. Processes of ringlock 0.2 store none.
+    /// The process's label, if it has one.
     pub label: Option<String>,
-    /// How long it has been waiting, in whole seconds. `None` for ringlock 0.2.
+    /// How long it has been waiting, in whole seconds. `None` if the process has probably died.
     pub waited: Option<Duration>,
     /// Whether it wants a shared lease.
     pub is_reader: bool,

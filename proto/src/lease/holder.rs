@@ -100,7 +100,7 @@ impl Holder {
     }
 
     /// Returns when the holder took the key, in whole seconds since the Unix epoch by its own clock. Renewals
-    /// do not change it. `None` for other clients, and for ringlock 0.2.
+    /// do not change it. `None` if the entry has no time, like those of other clients.
     pub fn since(&self) -> Option<Duration> {
         (self.since.0 > 0).then(|| Duration::from_secs(self.since.0.into()))
     }

@@ -234,7 +234,7 @@ impl KeyState {
                 .unwrap_or("a process without a label");
             match waiter.waited_ms {
                 Some(_) => format!("{label} has waited {} {wants}", age(waiter.waited_ms)),
-                None => format!("a process that has died, or runs ringlock 0.2, is queued {wants}"),
+                None => format!("a process that has probably died is queued {wants}"),
             }
         })
     }

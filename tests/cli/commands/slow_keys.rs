@@ -23,7 +23,7 @@ fn a_hung_holder_is_the_first_of_many() {
         let token = Token::new(stamped(number.into(), now - age), Some(label.into()));
         locks.pset_ex(format!("ringlock:job/{number}"), token.stored(), 600_000);
     }
-    // Of ringlock 0.2, whose age is unknown.
+    // An entry without a time, whose age is unknown.
     locks.pset_ex("ringlock:a", crate::support::testbed::TOKEN, 600_000);
     locks.exec(&mut testbed.servers[0].client()).unwrap();
     let (text, json) = testbed.both(&["locks", "--sort", "held", "--limit", "2"], 0);

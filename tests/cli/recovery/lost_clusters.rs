@@ -163,18 +163,6 @@ fn a_node_that_loses_only_its_view_id_is_readmitted() {
 }
 
 #[test]
-fn a_quarantine_stores_its_epoch_where_earlier_versions_read_it() {
-    let testbed = Testbed::with_times(3, 3, 1, "");
-    let epoch = testbed.both(&["status"], 0).1["epoch"].as_u64();
-    testbed.servers[..2].iter().for_each(RedisServer::flush);
-    testbed.interrupt(&["init"], "waiting until all earlier locks");
-    let stored = redis::cmd("HMGET")
-        .arg(&["ringlock!m", "past", "served"])
-        .query(&mut testbed.servers[0].client());
-    assert_eq!(stored.ok(), Some((epoch, 0)));
-}
-
-#[test]
 fn a_second_cluster_on_most_of_the_servers_is_reported() {
     let testbed = Testbed::short(3, 3, 1);
     testbed.servers[..2].iter().for_each(RedisServer::flush);

@@ -124,15 +124,15 @@ impl Image {
         // A reading of the server's clock.
         member.entry("since".into()).and_modify(String::clear);
         // The comparison of the documents shows whether `doc_epoch` was right.
-        let [past, served, doc_epoch] = ["past", "served", "doc_epoch"]
-            .map(|field| Some(member.remove(field)?.parse::<u32>().expect("a number")));
-        // Earlier versions read only `past`.
-        assert!(past.or(Some(0)) >= served.max(doc_epoch));
+        member.remove("doc_epoch");
+        let past = member
+            .remove("past")
+            .map(|it| it.parse::<u32>().expect("a number"));
         // For operators: no request reads it.
         let is_admitted = member.remove("admitted").is_some();
         assert_eq!(is_admitted, member.contains_key("epoch"));
         let epoch = member.get("epoch").map(|it| it.parse().expect("a number"));
-        let highest = served.or(past).max(epoch).filter(|&highest| highest > 0);
+        let highest = past.max(epoch).filter(|&highest| highest > 0);
         member.extend(highest.map(|highest| ("highest".into(), highest.to_string())));
         Self {
             id: get(client, "GET", b"ringlock!id"),

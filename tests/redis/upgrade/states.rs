@@ -3,10 +3,12 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use redis::Commands;
+use ringlock::unstable::node::redis::{RedisNode, RedisOptions};
 use ringlock::{Error, Init, OnDataLoss, Router, RouterBuilder};
 use ringlock_proto::membership::failover::Delay;
-use ringlock_proto::node::message::FenceCounterId;
+use ringlock_proto::node::message::{FenceCounterId, Reply, Request};
 use ringlock_test_support::failover::pending_moves;
+use ringlock_test_support::node::ask;
 use ringlock_test_support::{RedisServer, TEST_TIMEOUT, eventually, ms, wait_until};
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
@@ -181,4 +183,24 @@ async fn a_stored_silence_still_stops_its_node() {
     let error = router.try_acquire("k").await.unwrap_err();
     assert!(matches!(error, Error::Unconfirmed { .. }), "{error}");
     assert!(error.to_string().contains("is silent"), "{error}");
+}
+
+#[tokio::test]
+async fn a_quarantine_of_an_earlier_release_keeps_the_epoch_that_it_has_served() {
+    let server = RedisServer::start();
+    let node = RedisNode::new(&server.url(), RedisOptions::default()).unwrap();
+    let stored = [("nonce", "first"), ("past", "90"), ("served", "7")];
+    let () = server.client().hset_multiple(MEMBER, &stored).unwrap();
+    let epoch = async || match ask(&node, Request::PriorState, TEST_TIMEOUT).await {
+        Ok(Reply::PriorState(state)) => state.epoch,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(epoch().await, 7);
+    let quarantine = Request::Quarantine {
+        expected_nonce: Some("first".into()),
+        expected_view: None,
+        nonce: "second".into(),
+    };
+    assert_eq!(ask(&node, quarantine, TEST_TIMEOUT).await, Ok(Reply::Done));
+    assert_eq!(epoch().await, 7);
 }

@@ -417,7 +417,7 @@ pub(super) fn check_cluster(config: &Config, snapshot: &ClusterSnapshot<'_>, rep
     super::views::check(config, snapshot, report);
     let Some(view) = &snapshot.view else { return };
     let fences = snapshot.epoch_ahead_until().map_or_else(
-        || "fencing tokens would keep increasing after a total data loss, if no process is older than 0.3.0".into(),
+        || "fencing tokens would keep increasing after a total data loss".into(),
         |until| format!("fencing tokens are ahead of the clock: after a total data loss before {until}, run `ringlock raise-fences`"),
     );
     report.ok("fences", None, fences);

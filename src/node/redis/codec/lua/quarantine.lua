@@ -19,9 +19,8 @@ if not since or serving ~= '' or member[3] or member[2] ~= ARGV[4] then
   since = string.format('%.0f', time[1] * 1000 + math.floor(time[2] / 1000))
 end
 local accepted = tonumber(string.match(member[10] or '', '^%d+') or 0)
-local served = math.max(accepted, tonumber(member[3] or 0) or 0, tonumber(member[9] or member[4] or 0) or 0)
--- Earlier versions bootstrap above `past` alone, so it covers the given view too.
-local past = math.max(served, tonumber(member[4] or 0) or 0, #ARGV == 9 and tonumber(ARGV[7]) or 0)
+-- Up to 0.3.0, `past` could also cover a given view. `served` then has the value without that.
+local past = math.max(accepted, tonumber(member[3] or 0) or 0, tonumber(member[9] or member[4] or 0) or 0)
 local doc, doc_epoch = member[6], member[3] or member[7] or '0'
 -- The document of a retired node does not list its nonce, and any given view replaces it.
 local is_retired = doc and member[3] and not string.find(doc, '"' .. nonce .. '"', 1, true)
@@ -41,5 +40,4 @@ if ARGV[6] ~= '' then redis.call('HSET', KEYS[2], 'history', ARGV[6]) end
 if member[11] then redis.call('HSET', KEYS[2], 'proof', member[11]) end
 if doc then redis.call('HSET', KEYS[2], 'doc', doc, 'doc_epoch', doc_epoch) end
 if past > 0 then redis.call('HSET', KEYS[2], 'past', string.format('%.0f', past)) end
-if served < past then redis.call('HSET', KEYS[2], 'served', string.format('%.0f', served)) end
 return { ARGV[#ARGV], 1 }
