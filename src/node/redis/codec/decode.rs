@@ -2,6 +2,7 @@
 //! [`Protocol`](crate::NodeErrorKind::Protocol) error. It is never trusted, and never causes a
 //! panic.
 
+use core::fmt::NumBuffer;
 use smallvec::SmallVec;
 
 use crate::node::redis::codec::command_group::{CommandGroup, GroupKind};
@@ -53,7 +54,7 @@ pub(crate) fn marked(replies: &[u8], len: usize, reply_mark: u32) -> Option<&[u8
 }
 
 fn is_mark(value: Value<'_>, reply_mark: u32) -> bool {
-    value == Value::Bulk(itoa::Buffer::new().format(reply_mark).as_bytes())
+    value == Value::Bulk(reply_mark.format_into(&mut NumBuffer::new()).as_bytes())
 }
 
 /// Decodes one action per request.

@@ -1,5 +1,6 @@
 //! Encodes requests as RESP commands.
 
+use core::fmt::NumBuffer;
 use smallvec::SmallVec;
 
 use crate::node::redis::codec::capabilities::{DeleteIf, Dialect};
@@ -203,7 +204,7 @@ impl Dialect {
     fn set_together(&self, requests: &[PendingRequest], out: &mut Vec<u8>) {
         array(out, 2 + 2 * requests.len() + 3);
         bulk(out, b"MSETEX");
-        bulk_number(out, requests.len());
+        bulk_number(out, requests.len() as u64);
         let mut shared = None;
         for pending in requests {
             if let Request::Acquire {
@@ -358,7 +359,7 @@ impl Dialect {
         array(out, 3 + keys + arguments);
         out.extend_from_slice(b"$7\r\nEVALSHA\r\n");
         bulk(out, self.scripts.sha(script));
-        bulk_number(out, keys);
+        bulk_number(out, keys as u64);
     }
 
     pub(super) fn keys(&self, requests: &[PendingRequest], out: &mut Vec<u8>) {
@@ -540,11 +541,11 @@ impl Dialect {
             let Some((ttl, slot, floor, count)) = terms(&run[0]) else {
                 continue;
             };
-            bulk_number(out, run.len());
+            bulk_number(out, run.len() as u64);
             bulk_number(out, ttl.kept_millis());
             bulk_counter_id(out, slot);
             bulk_number(out, floor);
-            bulk_number(out, run.len() * usize::from(count));
+            bulk_number(out, run.len() as u64 * u64::from(count));
             for token in run.iter().filter_map(|pending| pending.request.acquirer()) {
                 stored(out, token);
             }
@@ -562,10 +563,10 @@ pub(super) fn lease(out: &mut Vec<u8>, token: &Token, ttl: Ttl, slot: FenceCount
 
 /// Appends `slot` as it is displayed.
 pub(super) fn bulk_counter_id(out: &mut Vec<u8>, slot: FenceCounterId) {
-    let mut buffers = [itoa::Buffer::new(); 3];
-    let [replicas, arc, part] = &mut buffers;
-    let replicas = replicas.format(slot.replicas);
-    let (arc, part) = (arc.format(slot.arc), part.format(slot.part));
+    let mut buffers = (NumBuffer::new(), NumBuffer::new(), NumBuffer::new());
+    let replicas = slot.replicas.format_into(&mut buffers.0);
+    let arc = slot.arc.format_into(&mut buffers.1);
+    let part = slot.part.format_into(&mut buffers.2);
     number(out, b'$', replicas.len() + arc.len() + part.len() + 2);
     for text in [replicas, "/", arc, "/", part, "\r\n"] {
         out.extend_from_slice(text.as_bytes());

@@ -1,5 +1,7 @@
 //! Commands as a server reads them: RESP arrays and bulk strings.
 
+use core::fmt::NumBuffer;
+
 /// Appends one command.
 pub(crate) fn command(out: &mut Vec<u8>, parts: &[&[u8]]) {
     array(out, parts.len());
@@ -45,12 +47,15 @@ pub(crate) fn number(out: &mut Vec<u8>, kind: u8, number: usize) {
 #[inline(never)]
 fn long_number(out: &mut Vec<u8>, kind: u8, number: usize) {
     out.push(kind);
-    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    out.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 
-pub(crate) fn bulk_number(out: &mut Vec<u8>, number: impl itoa::Integer) {
-    bulk(out, itoa::Buffer::new().format(number).as_bytes());
+pub(crate) fn bulk_number(out: &mut Vec<u8>, number: impl Into<u64>) {
+    bulk(
+        out,
+        number.into().format_into(&mut NumBuffer::new()).as_bytes(),
+    );
 }
 
 #[cfg(test)]
