@@ -207,6 +207,17 @@ pub(crate) struct Stated {
     wait: bool,
 }
 
+impl Stated {
+    /// `has` tells whether the user has stated the setting with a given name.
+    fn new(has: impl Fn(&str) -> bool) -> Self {
+        Self {
+            replicas: has("replicas"),
+            key_prefix: has("key_prefix"),
+            wait: has("wait"),
+        }
+    }
+}
+
 impl PartialEq for Stated {
     fn eq(&self, _: &Self) -> bool {
         true

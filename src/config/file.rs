@@ -56,12 +56,7 @@ impl FromStr for Config {
         }
         let file = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
         let router = file.get_ref().get("router");
-        let has = |name| router.is_some_and(|it| it.get_ref().get(name).is_some());
-        let stated = Stated {
-            replicas: has("replicas"),
-            key_prefix: has("key_prefix"),
-            wait: has("wait"),
-        };
+        let stated = Stated::new(|name| router.is_some_and(|it| it.get_ref().get(name).is_some()));
         let read = Self::deserialize(Deserializer::from(file));
         let mut config = read.map_err(|error| syntax_error(text, &error))?;
         config.router.stated = stated;

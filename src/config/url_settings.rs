@@ -123,11 +123,7 @@ impl UrlSettings {
         if !self.values.contains_key("ttl") {
             router.ttl = router.ttl.min(router.max_ttl);
         }
-        router.stated = Stated {
-            replicas: self.values.contains_key("replicas"),
-            key_prefix: self.values.contains_key("key_prefix"),
-            wait: self.values.contains_key("wait"),
-        };
+        router.stated = Stated::new(|name| self.values.contains_key(name));
         router
     }
 
