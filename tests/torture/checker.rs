@@ -7,6 +7,7 @@
 //! - `spans`, `entities`, `timeline`: the history, indexed by call, key, worker and node
 //! - `exclusion`, `permits`, `documents`, `redis_writes`, `leases`, `quorums`, `waits`, `closing`:
 //!   claims about the workers' records
+//! - `overlaps`: the judge of mutual exclusion, also for the presets that write no history
 //! - `linearizability`: a third-party check of the order of each key's leases
 //! - `observations`, `continuity`, `orphans`: claims about the observed server state
 //! - `availability`: which requests are granted under which faults
@@ -25,6 +26,7 @@ mod leases;
 mod linearizability;
 mod observations;
 mod orphans;
+pub(crate) mod overlaps;
 mod permits;
 mod quorums;
 mod redis_writes;

@@ -111,10 +111,10 @@ fn round(seed: u64, event: Event) -> Arc<Ledger> {
     for application in strained {
         application.join().unwrap();
     }
-    ledger.check_winners();
-    ledger.check_timeouts();
+    ledger.check();
     leftovers::check(&servers, heap, APPLICATIONS, &ledger);
     bursts::run(seed, &ledger);
+    ledger.check();
     ledger
 }
 

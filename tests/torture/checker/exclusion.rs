@@ -2,6 +2,7 @@
 
 use crate::checker::entities::Call;
 use crate::checker::linearizability;
+use crate::checker::overlaps::{Usage, overlaps};
 use crate::checker::report::show;
 use crate::checker::timeline::Timeline;
 use crate::checker::verdicts::{Claim, Verdicts};
@@ -68,32 +69,32 @@ struct Overlaps {
 
 impl Overlaps {
     fn examine(&mut self, timeline: &Timeline<'_>, verdicts: &mut Verdicts, grants: &[usize]) {
-        // Of the earlier leases, the one that ends last.
-        let mut rival: Option<usize> = None;
-        for &place in grants {
-            let call = &timeline.calls[place];
-            verdicts.examined(Claim::Exclusion, 1);
-            let end = rival.map_or(0, |rival| timeline.calls[rival].end());
-            let overlap = end.min(call.end()).saturating_sub(call.done);
-            if let (Some(rival), 1..) = (rival, overlap) {
-                let is_stepped = is_stepped(timeline, call);
-                if is_stepped && timeline.rules.replicas == 1 {
-                    self.excused += 1;
-                } else {
-                    self.longest = self.longest.max(overlap);
-                    let key = timeline.keys.name(call.key);
-                    let why = if is_stepped {
-                        "; the clock of one of its nodes was stepped"
-                    } else {
-                        ""
-                    };
-                    let text = format!("two leases of {key:?} at once for {}{why}", show(overlap));
-                    verdicts.broken(Claim::Exclusion, call.done, &[rival, place], text);
-                }
+        verdicts.examined(Claim::Exclusion, grants.len() as u64);
+        let usages = Vec::from_iter(grants.iter().map(|&place| Usage {
+            start: timeline.calls[place].done,
+            end: timeline.calls[place].end(),
+            share: 1,
+        }));
+        for (rival, later) in overlaps(&usages, 1) {
+            let overlap = usages[rival].end.min(usages[later].end) - usages[later].start;
+            let (places, call) = (
+                [grants[rival], grants[later]],
+                &timeline.calls[grants[later]],
+            );
+            let is_stepped = is_stepped(timeline, call);
+            if is_stepped && timeline.rules.replicas == 1 {
+                self.excused += 1;
+                continue;
             }
-            if rival.is_none() || call.end() > end {
-                rival = Some(place);
-            }
+            self.longest = self.longest.max(overlap);
+            let key = timeline.keys.name(call.key);
+            let why = if is_stepped {
+                "; the clock of one of its nodes was stepped"
+            } else {
+                ""
+            };
+            let text = format!("two leases of {key:?} at once for {}{why}", show(overlap));
+            verdicts.broken(Claim::Exclusion, call.done, &places, text);
         }
     }
 }

@@ -240,7 +240,14 @@ impl Application {
         // A call that was delayed past the winner's lease is not simultaneous.
         (self.ledger).record_try(&key, result.is_ok() && due.elapsed() < TTL);
         match result {
-            Ok(held) => self.work(&key, &held, LONG_WORK).await,
+            Ok(held) => {
+                // Within a TTL, no rival may win even if the lease is lost.
+                let (claim, work) = (
+                    sleep_until((due + TTL).into()),
+                    self.work(&key, &held, LONG_WORK),
+                );
+                tokio::join!(self.ledger.occupy(&key, (1, 1), claim), work);
+            }
             Err(error) if error.is_contention() => {}
             Err(error) => (self.ledger).report(Finding::FreeKeyRefused, format!("{error:#}")),
         }

@@ -10,6 +10,8 @@ use ringlock_proto::lease_record::state::CONFIRMATION_DELAY;
 use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
+use crate::checker::overlaps::{Usage, overlaps};
+
 /// How long a quorum lease may stay unconfirmed. X12 allows for three round trips and two delays: the
 /// attempt, an extend that creates the missing entry, and one that confirms it. It assumes that each of
 /// them takes at most the longest delay.
@@ -39,15 +41,17 @@ pub(super) enum Finding {
     HeapLeft,
 }
 
+type Resource = (String, u16);
+
 #[derive(Default)]
 pub(super) struct Ledger {
     totals: Mutex<Totals>,
     /// Set after a server has been killed, to the time just before.
     death: SetOnce<Instant>,
-    /// How many simultaneous try-locks have won each key.
-    winners: Mutex<BTreeMap<String, usize>>,
-    /// How much of each contended key is in use.
-    occupancy: Mutex<BTreeMap<String, u16>>,
+    /// Whether one of the simultaneous try-locks has won each key.
+    contests: Mutex<BTreeMap<String, bool>>,
+    /// The usages of each contended key, by its name and capacity.
+    usages: Mutex<BTreeMap<Resource, Vec<Usage<Instant>>>>,
     /// The calls for a hot key that have failed.
     timeouts: Mutex<Vec<(String, Range<Instant>, Error)>>,
     /// The holds of a hot key that lasted for as long as their application blocked its worker.
@@ -116,18 +120,23 @@ impl Ledger {
     }
 
     pub(super) fn record_try(&self, key: &str, has_won: bool) {
-        *self.winners.lock().entry(key.into()).or_default() += usize::from(has_won);
+        *self.contests.lock().entry(key.into()).or_default() |= has_won;
     }
 
-    pub(super) fn check_winners(&self) {
-        for (key, winners) in std::mem::take(&mut *self.winners.lock()) {
+    /// Judges what was recorded, once all calls have ended.
+    pub(super) fn check(&self) {
+        for (key, has_winner) in std::mem::take(&mut *self.contests.lock()) {
             self.totals.lock().contests += 1;
-            match winners {
-                0 => self.report(Finding::NoWinner, key),
-                1 => {}
-                _ => self.report(Finding::Overlap, key),
+            if !has_winner {
+                self.report(Finding::NoWinner, key);
             }
         }
+        for ((key, capacity), usages) in std::mem::take(&mut *self.usages.lock()) {
+            for _ in overlaps(&usages, capacity) {
+                self.report(Finding::Overlap, &key);
+            }
+        }
+        self.check_timeouts();
     }
 
     pub(super) fn record_timeout(&self, key: String, called: Instant, error: Error) {
@@ -139,7 +148,7 @@ impl Ledger {
     }
 
     /// Reports each failed call for a hot key, unless a stuck holder had the key for most of its wait.
-    pub(super) fn check_timeouts(&self) {
+    fn check_timeouts(&self) {
         for (key, wait, error) in self.timeouts.lock().drain(..) {
             let explains = |(held_key, hold): &(String, Range<Instant>)| {
                 let overlap = hold.end.min(wait.end) - hold.start.max(wait.start);
@@ -153,12 +162,11 @@ impl Ledger {
 
     /// Uses `share` of the `capacity` of `key` during `work`.
     pub(super) async fn occupy(&self, key: &str, (share, capacity): (u16, u16), work: impl Future) {
-        *self.occupancy.lock().entry(key.into()).or_default() += share;
-        if self.occupancy.lock()[key] > capacity {
-            self.report(Finding::Overlap, key);
-        }
+        let start = Instant::now();
         work.await;
-        *self.occupancy.lock().entry(key.into()).or_default() -= share;
+        let (end, mut usages) = (Instant::now(), self.usages.lock());
+        let own = usages.entry((key.into(), capacity)).or_default();
+        own.push(Usage { start, end, share });
     }
 
     pub(super) fn add_to(&self, totals: &mut Totals) {

@@ -10,6 +10,7 @@ use ringlock_test_support::{eventually, ms, name, random_fraction};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::checker::overlaps::{Usage, overlaps};
 use crate::service::locks::Kind;
 
 /// Half of a reader's competitors write.
@@ -150,20 +151,20 @@ impl Holds {
         let mut verdict = Verdict::default();
         for (key, holds) in self.by_key.lock().iter() {
             verdict.grants += holds.len();
-            let pairs = holds
-                .iter()
-                .flat_map(|earlier| holds.iter().map(move |later| (earlier, later)));
-            for (earlier, later) in
-                pairs.filter(|(a, b)| a.start < b.start && !(a.is_shared && b.is_shared))
-            {
-                let describe = || format!("{key}: {earlier:?}, {later:?}");
-                verdict
-                    .overlaps
-                    .extend((later.start < earlier.end).then(describe));
-                verdict
-                    .fallen_fences
-                    .extend((later.fence <= earlier.fence).then(describe));
-            }
+            let describe =
+                |(earlier, later): (&Hold, &Hold)| format!("{key}: {earlier:?}, {later:?}");
+            let usages = Vec::from_iter(holds.iter().map(|it| Usage {
+                start: it.start,
+                end: it.end,
+                share: if it.is_shared { 1 } else { u16::MAX },
+            }));
+            let found = overlaps(&usages, u16::MAX).into_iter();
+            (verdict.overlaps).extend(found.map(|(a, b)| describe((&holds[a], &holds[b]))));
+            let pairs = (holds.iter()).flat_map(|a| holds.iter().map(move |b| (a, b)));
+            let fallen = pairs.filter(|(a, b)| {
+                a.start < b.start && !(a.is_shared && b.is_shared) && b.fence <= a.fence
+            });
+            verdict.fallen_fences.extend(fallen.map(describe));
         }
         verdict
     }
