@@ -191,11 +191,8 @@ async fn at_rest() -> (usize, usize) {
         guards.push(hold(&router, &format!("lock:{key:08}")).await);
     }
     // The newest timers take more room, until the scheduler collects them.
-    let (mut lease, began) = (usize::MAX, std::time::Instant::now());
-    while lease > LEASE_BYTES && began.elapsed() < COLLECTION_TIMEOUT {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        lease = each(&region) + size_of::<ringlock::Guard>();
-    }
+    tokio::time::sleep(COLLECTION_TIMEOUT).await;
+    let lease = each(&region) + size_of::<ringlock::Guard>();
     let mut waiters = Vec::with_capacity(COUNTED_AT_REST);
     let mut context = Context::from_waker(Waker::noop());
     let region = Region::new(ALLOCATOR);
