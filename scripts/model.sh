@@ -10,7 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-model=(cargo test --quiet --release --package ringlock-model --)
+model=(env RUST_TEST_THREADS="$(nproc)" cargo test --quiet --release --package ringlock-model --)
 rows=$(mktemp)
 trap 'rm -f "$rows"' EXIT
 

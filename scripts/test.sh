@@ -26,9 +26,6 @@ packages=(--package ringlock --package ringlock-ring --profile dev --features "c
 cargo test "${packages[@]}" --test golden --test edges --test api --test cli --no-run
 [ "${1:-}" != build ] || exit 0
 
-# Most tests wait for servers and clocks, so there are more threads than cores.
-export RUST_TEST_THREADS=${RUST_TEST_THREADS:-8}
-
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 summary=
