@@ -57,7 +57,8 @@ cargo clippy --package ringlock --lib --no-default-features -- -D warnings
 
 # Incremental compilation only slows a first build.
 export CARGO_INCREMENTAL=0
-model=(cargo test --package ringlock-model --test model)
+# The model needs a core and much memory for each test.
+model=(env RUST_TEST_THREADS="$(nproc)" cargo test --package ringlock-model --test model)
 
 say "documentation"
 RUSTDOCFLAGS="-D warnings" cargo doc "${packages[@]}" --no-deps
@@ -78,7 +79,7 @@ scripts/platforms.sh windows
 
 say "scripts"
 command -v shellcheck >/dev/null || install_package shellcheck ShellCheck shellcheck shellcheck
-shellcheck --external-sources scripts/browser.sh scripts/compare.sh scripts/filters.sh scripts/nightly.sh
+shellcheck --external-sources scripts/bench.sh scripts/browser.sh scripts/compare.sh scripts/filters.sh scripts/nightly.sh
 
 say "alert rules"
 command -v promtool >/dev/null ||

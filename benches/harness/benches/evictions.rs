@@ -44,7 +44,7 @@ async fn main() -> Result<ExitCode, Fault> {
     ]);
     let duration = Duration::from_secs_f64(seconds);
     let rounds = rounds as usize;
-    let server = Server::start()?.ok_or("no redis-server is installed")?;
+    let server = Server::start()?;
     let url = server.url();
     let mut admin = server.client()?;
     let probe = Probe::connect(&url)?;

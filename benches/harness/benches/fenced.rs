@@ -92,7 +92,7 @@ async fn main() -> Result<ExitCode, Fault> {
     ]);
     let writes = writes as u64;
     let rounds = rounds as usize;
-    let server = Server::start()?.ok_or("no redis-server is installed")?;
+    let server = Server::start()?;
     let client = Client::open(server.url())?;
     let mut data = client.get_multiplexed_async_connection().await?;
     let (first, second) = (Fence::try_from(1_u64)?, Fence::try_from(2_u64)?);

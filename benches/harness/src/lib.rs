@@ -189,10 +189,7 @@ async fn play(
     run.report.renewing = renewing.collect();
     run.note(POLICY);
     if run.stage.is_in_memory() {
-        let note = "NO SERVER WAS FOUND: nodes are in memory, so these results do not apply \
-                    to Redis. Install redis-server, or name your nodes with --nodes.";
-        progress.suspend(|| eprintln!("\n{note}\n"));
-        run.note(note);
+        run.note("THE NODES ARE IN MEMORY: these results do not apply to Redis.");
     }
     if cfg!(debug_assertions) {
         run.note("THIS IS A DEBUG BUILD: ringlock is many times slower than in a release build.");

@@ -28,11 +28,9 @@ pub struct Server {
 
 impl Server {
     /// Starts the program named by `RINGLOCK_REDIS_SERVER`, or else `redis-server` or
-    /// `valkey-server`. Returns `None` if the program is not installed.
-    pub fn start() -> Result<Option<Self>, Fault> {
-        let Some(program) = installed_program()? else {
-            return Ok(None);
-        };
+    /// `valkey-server`. Fails if none of them is installed.
+    pub fn start() -> Result<Self, Fault> {
+        let program = installed_program()?;
         let (directory, port) = (tempfile::tempdir()?, free_port(HOST));
         let mut process = ServerProcess::new(program, directory.path());
         process.add(["--bind", HOST, "--port", &port.to_string()]);
@@ -43,13 +41,12 @@ impl Server {
             directory,
         };
         server.restart()?;
-        Ok(Some(server))
+        Ok(server)
     }
 
-    /// Starts `count` servers. Fails if no server program is installed.
+    /// Starts `count` servers.
     pub fn start_all(count: usize) -> Result<Vec<Self>, Fault> {
-        let server = |_| Self::start()?.ok_or_else(|| "redis-server must be installed".into());
-        (0..count).map(server).collect()
+        (0..count).map(|_| Self::start()).collect()
     }
 
     pub(crate) fn process_id(&self) -> Result<u32, Fault> {
@@ -115,17 +112,17 @@ impl Server {
     }
 }
 
-fn installed_program() -> Result<Option<String>, Fault> {
+fn installed_program() -> Result<String, Fault> {
     let candidates = match std::env::var("RINGLOCK_REDIS_SERVER") {
         Ok(program) => vec![program],
         Err(_) => vec!["redis-server".into(), "valkey-server".into()],
     };
     for program in candidates {
         match Command::new(&program).arg("--version").output() {
-            Ok(_) => return Ok(Some(program)),
+            Ok(_) => return Ok(program),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(format!("{program}: {error}").into()),
         }
     }
-    Ok(None)
+    Err("no Redis or Valkey server is installed: put redis-server on the PATH".into())
 }

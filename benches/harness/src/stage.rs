@@ -48,8 +48,7 @@ pub(crate) struct StageNode {
 }
 
 impl Stage {
-    /// Uses the nodes of `config` if it has any. Otherwise starts servers, or falls back to in-memory
-    /// nodes if no server is installed.
+    /// Uses the nodes of `config` if it has any. Otherwise starts servers.
     pub(crate) fn new(
         mut config: Config,
         delay: Duration,
@@ -58,19 +57,9 @@ impl Stage {
     ) -> Result<Self, Fault> {
         let mut servers = Vec::new();
         if config.nodes.is_empty() {
-            while servers.len() < LOCAL_NODES
-                && let Some(server) = Server::start()?
-            {
-                servers.push(server);
-            }
-            let url = |index| {
-                servers
-                    .get(index)
-                    .map_or_else(|| "memory://".into(), Server::url)
-            };
-            config.nodes = Deployment::from_urls((0..LOCAL_NODES).map(url))
-                .config
-                .nodes;
+            servers = Server::start_all(LOCAL_NODES)?;
+            let urls = servers.iter().map(Server::url);
+            config.nodes = Deployment::from_urls(urls).config.nodes;
         }
         let tag = cleanup::new_tag();
         let (mut nodes, mut direct_urls, mut proxies) = (Vec::new(), Vec::new(), Vec::new());

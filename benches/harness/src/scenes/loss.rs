@@ -44,10 +44,7 @@ const STEP: Duration = Duration::from_millis(500);
 pub(crate) async fn loss(run: &mut Run<'_>) -> Result<(), Fault> {
     run.note_local_servers("loss");
     // Separate servers: those of the stage must stay alive.
-    let servers: Result<Option<Vec<_>>, _> = (0..NODES).map(|_| Server::start()).collect();
-    let Some(mut servers) = servers? else {
-        return Ok(());
-    };
+    let mut servers = Server::start_all(NODES)?;
     run.progress.inc_length(1);
     run.progress.set_message("node loss");
     let contenders =
