@@ -82,3 +82,26 @@ fn the_guide_is_followed_word_by_word() {
     });
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
+
+/// [`shape`] lets any number differ from the real output, so nothing else would notice a falling token.
+#[test]
+fn the_tokens_in_a_pages_sample_outputs_rise() {
+    let guide = std::fs::read_dir("docs/guide").unwrap();
+    let mut compared = 0;
+    for path in guide
+        .map(|it| it.unwrap().path())
+        .chain(["README.md".into()])
+    {
+        let page = Page::read(&path).unwrap();
+        let outputs = page.blocks().filter_map(|it| it.shown.as_deref());
+        let numbers = outputs.flat_map(|it| it.split(|letter: char| !letter.is_ascii_digit()));
+        let tokens = Vec::from_iter(numbers.filter(|it| it.len() == "4707329158204417001".len()));
+        assert!(
+            tokens.is_sorted_by(|a, b| a < b),
+            "{}: {tokens:?}",
+            page.name
+        );
+        compared += tokens.len().saturating_sub(1);
+    }
+    assert!(compared > 0, "no page shows two tokens");
+}

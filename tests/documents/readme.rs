@@ -77,6 +77,21 @@ fn the_readme_and_then_the_tutorial_are_followed_word_by_word() {
 }
 
 #[test]
+fn all_code_in_the_readme_is_part_of_a_program_that_is_run() {
+    let statements = |code: &str| {
+        let lines = code.lines().map(str::trim);
+        Vec::from_iter(lines.filter(|it| !it.starts_with("//"))).join("\n")
+    };
+    let page = Page::read(Path::new("README.md")).unwrap();
+    let readme = std::fs::read_to_string("README.md").unwrap();
+    for block in readme.split("```rust\n").skip(1) {
+        let code = statements(block.split("```").next().unwrap());
+        let has_code = |step: &Step| matches!(step, Step::File { text, .. } if statements(text).contains(&code));
+        assert!(page.steps.iter().any(has_code), "no program has:\n{code}");
+    }
+}
+
+#[test]
 fn the_library_builds_from_a_git_url() {
     let session = reader("git").unwrap();
     run(&session, COMMIT);
@@ -145,11 +160,6 @@ fn follow(session: &Session, readme: &str) {
     let readme = readme.replace("127.0.0.1:6379", "127.0.0.1:7005");
     assert!(!readme.contains("6379"), "the default port is still used");
     let page = Page::parse("README.md", &readme).unwrap();
-    let is_program =
-        |step: &&Step| matches!(step, Step::File { name, .. } if name.ends_with(".rs"));
-    let programs = page.steps.iter().filter(is_program).count();
-    let blocks = readme.matches("```rust").count();
-    assert_eq!(programs, blocks, "a program names no file to put it into");
     let tutorial = Page::read(Path::new("docs/guide/getting_started.md")).unwrap();
     let own_server = Page::parse("the reader's server", OWN_SERVER).unwrap();
     let page = own_server.followed_by(page).followed_by(tutorial);
