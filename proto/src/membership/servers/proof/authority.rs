@@ -48,7 +48,7 @@ impl Doubt {
     pub fn describe(&self, node: &str) -> String {
         match self {
             Self::SilentReplica(replica) => format!(
-                "its replica {replica} is silent, and may have been promoted: bring a replica back; or, if it will not return and no other server has become the primary, run `ringlock readmit {} --wait`",
+                "its replica {replica} is silent, and may have been promoted: bring a replica back (one that falls back from PSYNC to SYNC stays silent); or, if it will not return and no other server has become the primary, run `ringlock readmit {} --wait`",
                 shell_quote(node)
             ),
             Self::ReplicaReturned => "a replica is back after a silence, and may have been the primary meanwhile: any process that uses the cluster takes the next step".into(),
