@@ -178,19 +178,29 @@ impl AcquireCall<'_> {
     }
 
     /// Waits for a key that the call could not take at once, and [hands it over](Self::hand_over).
-    pub(in crate::acquire) async fn wait(&self, arrival: Arrival) -> Result<Guard, Error> {
+    pub(in crate::acquire) fn wait(
+        &self,
+        mut arrival: Arrival,
+    ) -> impl Future<Output = Result<Guard, Error>> {
         let mut tries = Tries {
             arrived: clock::now(),
             attempts: arrival.refusal.is_some().into(),
             late: None,
         };
-        let result = self.wait_counting(arrival, &mut tries).await;
-        events::attempts(tries.attempts);
-        let guard = result.map_err(|error| self.give_up(tries.attempts, error))?;
-        Ok(guard.after(tries.attempts))
+        // The future of an `async fn` would hold `arrival` twice.
+        async move {
+            let result = self.wait_counting(&mut arrival, &mut tries).await;
+            events::attempts(tries.attempts);
+            let guard = result.map_err(|error| self.give_up(tries.attempts, error))?;
+            Ok(guard.after(tries.attempts))
+        }
     }
 
-    async fn wait_counting(&self, mut arrival: Arrival, tries: &mut Tries) -> Result<Guard, Error> {
+    async fn wait_counting(
+        &self,
+        arrival: &mut Arrival,
+        tries: &mut Tries,
+    ) -> Result<Guard, Error> {
         let counters = self.call.leases.counters();
         // Whether the call must try again without having had a refusal, and whether it has been in the lane.
         let (mut is_back, mut has_waited) = (false, false);
@@ -217,8 +227,11 @@ impl AcquireCall<'_> {
                 tries.arrived = Instant::default();
             }
             has_waited = true;
-            let served = arrival.join(self.demand(), *tries).wait(tries).await?;
-            arrival = match served {
+            let served = take(arrival)
+                .join(self.demand(), *tries)
+                .wait(tries)
+                .await?;
+            *arrival = match served {
                 Some(Served::Grant(offer)) => {
                     self.check_still_valid(&offer.guard)?;
                     return Ok(offer.accept(counters));
