@@ -44,7 +44,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::clock;
 use crate::lease::fairness::{RecentStreaks, Streak};
-use crate::lease::local_queue::queue::{Blocker, Callers, Queue};
+use crate::lease::local_queue::queue::{Blocker, Callers, Phase, Queue};
 use crate::lease::local_queue::ticket::{NONE, Ticket};
 use crate::proto::lease::Key;
 use crate::proto::time::Instant;
@@ -185,12 +185,11 @@ impl<H: Expires> LocalQueue<H> {
             }
             Entry::Occupied(queue) => {
                 let queue = queue.into_mut();
-                let Some(idle) = queue.idle.take() else {
+                if !queue.is_idle() {
                     return Err(queue);
-                };
+                }
                 let mut ticket = self.ticket(queue_id, &mut shard.turns);
-                ticket.idle = Some(idle);
-                queue.begin(&ticket);
+                ticket.idle = queue.begin(&ticket).into_idle();
                 Ok(ticket)
             }
         }
@@ -238,7 +237,9 @@ impl<H: Expires> LocalQueue<H> {
         let mut shard = self.shard(queue_id).lock();
         let ticket = self.admit(&mut shard, queue_id, now).ok();
         let queue = shard.queues.entry(queue_id).or_default();
-        queue.is_successors |= ticket.is_some();
+        if let Phase::Contending { is_successors, .. } = &mut queue.phase {
+            *is_successors |= ticket.is_some();
+        }
         let successor = queue.successor().unwrap_or_else(|| {
             let successor = open(queue.ticket);
             queue.successor = Some(Box::new(Arc::clone(&successor) as _));
@@ -394,11 +395,12 @@ impl<H: Expires> LocalQueue<H> {
             if let Some(successor) = queue.successor.as_deref().cloned() {
                 let mut ticket = self.ticket(queue_id, turns);
                 (ticket.streak, ticket.idle) = (streak, idle);
-                let was_held = queue.begin(&ticket);
+                let was_held = queue.was_held();
+                queue.begin(&ticket);
                 drop(shard);
                 successor.take_turn(ticket, was_held);
-            } else if idle.is_some() {
-                queue.idle = idle;
+            } else if let Some(idle) = idle {
+                queue.phase = Phase::Idle(idle);
             } else {
                 entry.remove();
                 shrink_if_sparse(queues);
@@ -426,20 +428,19 @@ impl<H: Expires> LocalQueue<H> {
             return;
         };
         let queue = entry.get_mut();
-        if let Some(idle) = &queue.idle {
+        if let Phase::Idle(idle) = &queue.phase {
             if let Some(way) = idle.recall() {
                 streaks.keep(queue_id.short(), way, clock::now());
             }
-            let idle = entry.remove().idle;
+            let idle = entry.remove().phase.into_idle();
             drop(shard);
             idle.iter().for_each(H::end_idle);
             return;
         }
-        let holder = queue.holder.upgrade();
-        match &holder {
-            Some(holder) => drop(holder.recall()),
-            None => queue.is_recalled = true,
+        if let Phase::Contending { is_recalled, .. } = &mut queue.phase {
+            *is_recalled = true;
         }
+        let holder = queue.present_holder().inspect(|it| _ = it.recall());
         // Unlock first: dropping a lease's last handle passes its turn, which locks the shard.
         drop(shard);
         holder.iter().for_each(H::open);
@@ -454,14 +455,14 @@ impl<H: Expires> LocalQueue<H> {
             return None;
         };
         let queue = entry.get_mut();
-        let Some(idle) = &queue.idle else {
-            let holder = queue.holder.upgrade()?;
+        let Phase::Idle(idle) = &queue.phase else {
+            let holder = queue.present_holder()?;
             let is_meant = is_meant(&holder);
             drop(shard);
             return is_meant.then_some(holder);
         };
         if is_meant(idle) {
-            let idle = entry.remove().idle;
+            let idle = entry.remove().phase.into_idle();
             shrink_if_sparse(&mut shard.queues);
             drop(shard);
             idle.iter().for_each(H::end_idle);
@@ -472,11 +473,12 @@ impl<H: Expires> LocalQueue<H> {
     /// Releases all idle leases.
     pub(crate) fn end_all_idle(&self) {
         for shard in &self.shards {
-            let is_idle = |queue: &mut Queue<H>| queue.idle.is_some();
             let ended: Vec<_> = {
                 let mut shard = shard.lock();
-                let ended = shard.queues.extract_if(|_, queue| is_idle(queue));
-                ended.filter_map(|(_, queue)| queue.idle).collect()
+                let ended = shard.queues.extract_if(|_, queue| queue.is_idle());
+                ended
+                    .filter_map(|(_, queue)| queue.phase.into_idle())
+                    .collect()
             };
             ended.iter().for_each(H::end_idle);
         }

@@ -1,6 +1,7 @@
 //! The queue of one key.
 
 use std::any::Any;
+use std::mem::replace;
 use std::sync::{Arc, Weak};
 
 use crate::lease::local_queue::ticket::Ticket;
@@ -20,27 +21,47 @@ pub(crate) struct Callers {
 pub(super) struct Queue<H: Expires> {
     /// Number of the current turn.
     pub(super) ticket: u64,
-    /// The holder of the current turn, once it holds the key.
-    pub(super) holder: Weak<H>,
-    /// The idle lease that keeps the key locked between two turns.
-    pub(super) idle: Option<Arc<H>>,
+    pub(super) phase: Phase<H>,
     /// Boxed: there may be very many held keys, and few have waiters.
     pub(super) successor: Option<Box<Arc<dyn Successor<H>>>>,
-    /// Whether the current turn is the successor's.
-    pub(super) is_successors: bool,
-    /// Whether a recall has arrived in the current turn, before the key was held.
-    pub(super) is_recalled: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum Phase<H> {
+    /// The current turn has had no lease yet.
+    Contending {
+        /// Whether the turn is the successor's.
+        is_successors: bool,
+        /// Whether a recall has arrived in this turn.
+        is_recalled: bool,
+    },
+    Held(Weak<H>),
+    /// The lease keeps the key locked between two turns.
+    Idle(Arc<H>),
+}
+
+impl<H> Phase<H> {
+    fn contending(is_successors: bool) -> Self {
+        Self::Contending {
+            is_successors,
+            is_recalled: false,
+        }
+    }
+
+    pub(super) fn into_idle(self) -> Option<Arc<H>> {
+        match self {
+            Self::Idle(lease) => Some(lease),
+            _ => None,
+        }
+    }
 }
 
 impl<H: Expires> Default for Queue<H> {
     fn default() -> Self {
         Self {
             ticket: 0,
-            holder: Weak::new(),
-            idle: None,
+            phase: Phase::contending(false),
             successor: None,
-            is_successors: false,
-            is_recalled: false,
         }
     }
 }
@@ -54,25 +75,26 @@ pub(crate) enum Blocker<H> {
 }
 
 impl<H: Expires> Queue<H> {
-    /// Begins the turn of `ticket`. Returns true if the previous turn had a lease.
-    pub(super) fn begin(&mut self, ticket: &Ticket<H>) -> bool {
+    /// Begins the turn of `ticket`. Returns how the previous turn has ended.
+    pub(super) fn begin(&mut self, ticket: &Ticket<H>) -> Phase<H> {
         self.ticket = ticket.number;
-        (self.is_successors, self.is_recalled) = (self.successor.is_some(), false);
-        let was_held = self.was_held();
-        self.holder = Weak::new();
-        was_held
+        replace(&mut self.phase, Phase::contending(self.successor.is_some()))
     }
 
     /// Returns true if the current turn has had a lease.
     pub(super) fn was_held(&self) -> bool {
-        !self.holder.ptr_eq(&Weak::new())
+        !matches!(self.phase, Phase::Contending { .. })
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.phase, Phase::Idle(_))
     }
 
     /// Returns the lease of the current turn, or `None` if the key is idle or not held yet.
     pub(super) fn present_holder(&self) -> Option<Arc<H>> {
-        match self.idle {
-            Some(_) => None,
-            None => self.holder.upgrade(),
+        match &self.phase {
+            Phase::Held(holder) => holder.upgrade(),
+            _ => None,
         }
     }
 
@@ -90,12 +112,12 @@ impl<H: Expires> Queue<H> {
 
     /// Returns a summary of this process's callers for the key.
     pub(super) fn callers(&self) -> Callers {
-        let is_idle = self.idle.is_some();
         // The owner of the turn contends for the key until it holds it.
-        let contends = !is_idle && !self.is_successors && self.holder.strong_count() == 0;
+        let contends =
+            matches!(self.phase, Phase::Contending { is_successors, .. } if !is_successors);
         Callers {
             waiting: self.waiting() + usize::from(contends),
-            is_idle,
+            is_idle: self.is_idle(),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::clock;
 use crate::lease::fairness::Streak;
+use crate::lease::local_queue::queue::Phase;
 use crate::lease::local_queue::{Expires, LocalQueue, QueueId};
 use crate::proto::time::Instant;
 
@@ -46,8 +47,8 @@ impl<H: Expires> Ticket<H> {
         let mut shard = self.queues.shard(self.place).lock();
         let queue = shard.queues.get_mut(&self.place);
         let queue = queue.filter(|queue| queue.ticket == self.number)?;
-        queue.holder = Arc::downgrade(holder);
-        if queue.is_recalled {
+        let before = std::mem::replace(&mut queue.phase, Phase::Held(Arc::downgrade(holder)));
+        if matches!(before, Phase::Contending { is_recalled, .. } if is_recalled) {
             holder.recall();
         }
         drop(shard);
