@@ -8,7 +8,7 @@
 # same batches. Work that falls due by the clock makes some rounds dearer, so the count is that of the
 # fifth cheapest of 41 rounds. The benchmark `lone` measures what ringlock's threads add.
 #
-# Each budget is up to 13 % above the count with Rust 1.100 and Redis 7.0 on x86-64.
+# Each budget is at most 5 % above the count with Rust 1.100 and Redis 7.0 on x86-64.
 #
 # Builds the bench again below target/instructions: valgrind does not emulate the clock that
 # rustix reads.
@@ -21,13 +21,13 @@ command -v valgrind >/dev/null || install_package valgrind valgrind valgrind val
 # side, call, nodes, replicas, tasks, the most instructions of a call, further options
 budgets=(
   "client acquire 1 1 1 33000"
-  "client acquire 1 1 16 19150"
-  "client acquire 1 1 512 16100"
-  "client acquire 5 5 256 44800"
-  "client scope 1 1 512 17050"
-  "client extend 1 1 512 8500"
-  "server acquire 1 1 256 19200"
-  "server extend 1 1 256 14200"
+  "client acquire 1 1 16 18850"
+  "client acquire 1 1 512 15650"
+  "client acquire 5 5 256 43900"
+  "client scope 1 1 512 16600"
+  "client extend 1 1 512 8190"
+  "server acquire 1 1 256 19150"
+  "server extend 1 1 256 14100"
   "server fenced 1 1 64 95500"
   "server acquire 1 1 1 59500"
   "server usual-lock 1 1 1 41200"
