@@ -180,7 +180,7 @@ impl<H: Expires> LocalQueue<H> {
             Entry::Vacant(vacant) => {
                 let mut ticket = self.ticket(queue_id, &mut shard.turns);
                 ticket.streak = shard.streaks.resume(queue_id.short(), now);
-                vacant.insert(Queue::default()).begin(&ticket);
+                vacant.insert(Queue::default()).begin(ticket.number);
                 Ok(ticket)
             }
             Entry::Occupied(queue) => {
@@ -189,7 +189,7 @@ impl<H: Expires> LocalQueue<H> {
                     return Err(queue);
                 }
                 let mut ticket = self.ticket(queue_id, &mut shard.turns);
-                ticket.idle = queue.begin(&ticket).into_idle();
+                ticket.idle = queue.begin(ticket.number).into_idle();
                 Ok(ticket)
             }
         }
@@ -396,7 +396,7 @@ impl<H: Expires> LocalQueue<H> {
                 let mut ticket = self.ticket(queue_id, turns);
                 (ticket.streak, ticket.idle) = (streak, idle);
                 let was_held = queue.was_held();
-                queue.begin(&ticket);
+                queue.begin(ticket.number);
                 drop(shard);
                 successor.take_turn(ticket, was_held);
             } else if let Some(idle) = idle {

@@ -4,7 +4,6 @@ use std::any::Any;
 use std::mem::replace;
 use std::sync::{Arc, Weak};
 
-use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::local_queue::{Expires, Successor};
 
 /// A summary of this process's callers for one key.
@@ -75,9 +74,9 @@ pub(crate) enum Blocker<H> {
 }
 
 impl<H: Expires> Queue<H> {
-    /// Begins the turn of `ticket`. Returns how the previous turn has ended.
-    pub(super) fn begin(&mut self, ticket: &Ticket<H>) -> Phase<H> {
-        self.ticket = ticket.number;
+    /// Begins the turn with this `number`. Returns how the previous turn has ended.
+    pub(super) fn begin(&mut self, number: u64) -> Phase<H> {
+        self.ticket = number;
         replace(&mut self.phase, Phase::contending(self.successor.is_some()))
     }
 
