@@ -29,7 +29,7 @@ impl Scene {
         let text = std::fs::read_to_string(testbed.file()).unwrap();
         std::fs::write(testbed.file(), text.replace("ttl = \"1s\"", "ttl = \"3s\"")).unwrap();
         // No server is down here, so no test waits for this timeout.
-        testbed.amend("connect_timeout = \"1s\"", "connect_timeout = \"5s\"");
+        testbed.amend("connect_timeout = \"3s\"", "connect_timeout = \"5s\"");
         assert_eq!(testbed.run(&["init", "--now"]).code, 0);
         let own = testbed.folder.path().join(file);
         if own != testbed.file() {

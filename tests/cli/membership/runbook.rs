@@ -75,7 +75,7 @@ fn a_command_says_which_node_it_waits_for() {
     );
     testbed.servers.iter_mut().for_each(RedisServer::kill);
     // The notice is due after two seconds, and a busy machine needs time to give it.
-    testbed.amend("connect_timeout = \"1s\"", "connect_timeout = \"5s\"");
+    testbed.amend("connect_timeout = \"3s\"", "connect_timeout = \"5s\"");
     let run = testbed.run(&["exec", &key, "--", "true"]);
     assert_eq!(run.code, 3, "{run:?}");
     assert!(

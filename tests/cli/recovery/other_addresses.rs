@@ -191,7 +191,7 @@ fn a_bootstrap_waits_for_a_drained_server_to_load_its_data() {
     succeed(&testbed, "ringlock drain c");
     let epoch = testbed.epoch();
     testbed.servers[1].restart();
-    testbed.amend("connect_timeout = \"1s\"", "connect_timeout = \"30s\"");
+    testbed.amend("connect_timeout = \"3s\"", "connect_timeout = \"30s\"");
     restart_loading(&mut testbed.servers[2], 5);
     succeed(&testbed, "ringlock exec k -- true");
     assert!(testbed.epoch() > epoch);

@@ -88,7 +88,7 @@ fn a_distant_job_polls_again_only_if_it_can_take_a_step() {
         |node: usize| Proxy::start(testbed.servers[node].socket(), Duration::from_millis(150));
     let proxies = [0, 1, 2].map(proxy);
     testbed.configure(&proxies.each_ref().map(Proxy::url), 3, "");
-    testbed.amend("connect_timeout = \"1s\"", "");
+    testbed.amend("connect_timeout = \"3s\"", "");
     succeed(&testbed, "ringlock init --now");
     let scripts_of_a_job = |testbed: &Testbed| {
         let before = testbed.servers[0].call_count("evalsha");

@@ -81,10 +81,11 @@ impl Testbed {
 
     /// Writes the configuration; `more` is appended to `[router]`.
     pub(crate) fn configure(&self, urls: &[String], replicas: usize, more: &str) {
-        // The default node timeout for this TTL is 50 ms, which parallel tests can exceed.
+        // The default node timeout for this TTL is 50 ms, which parallel tests can exceed. They can also delay
+        // a new process by a second, so its connect needs time for more than one attempt.
         let mut text = format!(
             "[router]\nreplicas = {replicas}\ninit = \"now\"\nttl = \"1s\"\n\
-             connect_timeout = \"1s\"\nnode_timeout = \"500ms\"\n{more}\n"
+             connect_timeout = \"3s\"\nnode_timeout = \"500ms\"\n{more}\n"
         );
         for (index, url) in urls.iter().enumerate() {
             text += &format!("[[node]]\nname = \"{}\"\nurl = \"{url}\"\n", name(index));
