@@ -281,6 +281,7 @@ impl LeaseHandle {
             acquire = acquire.limit(limit);
         }
         let first = recorder.asked(&keys, ttl, Duration::ZERO);
+        recorder.mark_search(first, keys.len(), limit);
         let set = match acquire.label(&recorder.label(first, &keys)).await {
             Ok(set) => set,
             // Contention means that every key was busy.

@@ -59,8 +59,8 @@ pub(super) struct Call {
     pub(super) asked: Time,
     pub(super) ttl: Time,
     pub(super) wait: Time,
-    /// Whether it is a key of `acquire_many`.
-    pub(super) is_one_of_many: bool,
+    /// How many attempts may follow the wait, if it is a key of `acquire_many` or `try_acquire_some`.
+    pub(super) full_attempts: u64,
     pub(super) answer: Answer,
     /// Whether the error names a node that grants nothing because its clock was stepped.
     pub(super) met_a_hold: bool,

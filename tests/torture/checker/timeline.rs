@@ -134,7 +134,8 @@ impl<'a> Timeline<'a> {
                     self.went_by(reading, *call_id, view, replicas);
                 }
             }
-            Action::IsOneOfMany { call_id } => self.mark_one_of_many(*call_id),
+            Action::IsOneOfMany { call_id } => self.allow_attempts(*call_id, 1),
+            Action::IsInSearch { call_id, attempts } => self.allow_attempts(*call_id, *attempts),
             Action::Abandoned { call_id } => {
                 self.answered(*call_id, at, Answer::Abandoned);
             }
@@ -200,7 +201,7 @@ impl<'a> Timeline<'a> {
             asked: record.at,
             ttl,
             wait,
-            is_one_of_many: false,
+            full_attempts: 0,
             answer: Answer::None,
             met_a_hold: false,
             done: Time::MAX,
@@ -218,9 +219,9 @@ impl<'a> Timeline<'a> {
         });
     }
 
-    fn mark_one_of_many(&mut self, call_id: CallId) {
+    fn allow_attempts(&mut self, call_id: CallId, attempts: u64) {
         if let Some(call) = self.call(call_id) {
-            call.is_one_of_many = true;
+            call.full_attempts = attempts;
         }
     }
 

@@ -104,8 +104,8 @@ fn check_stalls(timeline: &Timeline<'_>, verdicts: &mut Verdicts) -> String {
 /// Returns how long the documentation allows the call to run after its wait.
 fn time_after_wait(call: &Call) -> Time {
     // Each key of `acquire_many` gets a full attempt, even if its turn comes after the wait.
-    if call.wait == 0 || call.is_one_of_many {
-        ATTEMPT
+    if call.wait == 0 || call.full_attempts > 0 {
+        ATTEMPT * call.full_attempts.max(1)
     } else {
         FIRST_ATTEMPT.saturating_sub(call.wait)
     }

@@ -308,6 +308,17 @@ fn a_call_that_comes_back_late_is_detected() {
         broken(&with(&records(500, 2601), &many)),
         [Claim::Deadlines]
     );
+    let (call_id, attempts) = (a, 2);
+    let search = [call_record(
+        1000,
+        a,
+        Action::IsInSearch { call_id, attempts },
+    )];
+    assert_eq!(broken(&with(&records(0, 3100), &search)), []);
+    assert_eq!(
+        broken(&with(&records(0, 3101), &search)),
+        [Claim::Deadlines]
+    );
     let stall = [stalled(1400, 1501, 1), stalled(1500, 1502, 1)];
     assert_eq!(broken(&with(&records(500, 1602), &stall)), []);
     let worker = 1;
