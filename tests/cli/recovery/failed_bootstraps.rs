@@ -31,7 +31,9 @@ fn a_job_without_a_wait_finishes_a_slow_bootstrap_that_has_no_wait_left() {
     let urls: Vec<_> = proxies.iter().map(Proxy::url).collect();
     testbed.configure(&urls, 1, "");
     let text = std::fs::read_to_string(testbed.file()).unwrap();
-    let with_longer_times = text.replace("\"1s\"", "\"4s\"").replace("500ms", "2s");
+    let with_longer_times = (text.replace("\"1s\"", "\"4s\""))
+        .replace("\"3s\"", "\"4s\"")
+        .replace("500ms", "2s");
     std::fs::write(testbed.file(), with_longer_times).unwrap();
     succeed(&testbed, "ringlock exec k -n -- true");
 }
