@@ -308,17 +308,6 @@ fn a_call_that_comes_back_late_is_detected() {
         broken(&with(&records(500, 2601), &many)),
         [Claim::Deadlines]
     );
-    let (call_id, attempts) = (a, 2);
-    let search = [call_record(
-        1000,
-        a,
-        Action::IsInSearch { call_id, attempts },
-    )];
-    assert_eq!(broken(&with(&records(0, 3100), &search)), []);
-    assert_eq!(
-        broken(&with(&records(0, 3101), &search)),
-        [Claim::Deadlines]
-    );
     let stall = [stalled(1400, 1501, 1), stalled(1500, 1502, 1)];
     assert_eq!(broken(&with(&records(500, 1602), &stall)), []);
     let worker = 1;
@@ -372,4 +361,19 @@ fn a_key_is_handed_on() {
         (1, 12 * MS)
     );
     assert_eq!(report.waits.lapsed.count, 0);
+}
+
+#[test]
+fn a_search_gets_the_time_for_its_attempts_and_no_more() {
+    let (call_id, attempts) = (call_id(1, 1), 2);
+    let records = |done| {
+        vec![
+            asked(1000, call_id, 0),
+            call_record(1000, call_id, Action::IsInSearch { call_id, attempts }),
+            refused(done, call_id, Refusal::NoQuorum),
+            by(9000, 1, Action::Moved { epoch: 1 }),
+        ]
+    };
+    assert_eq!(broken(&records(3100)), []);
+    assert_eq!(broken(&records(3101)), [Claim::Deadlines]);
 }
