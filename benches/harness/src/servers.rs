@@ -30,7 +30,8 @@ impl Server {
     /// Starts the program named by `RINGLOCK_REDIS_SERVER`, or else `redis-server` or
     /// `valkey-server`. Fails if none of them is installed.
     pub fn start() -> Result<Self, Fault> {
-        let program = installed_program()?;
+        let missing = "no Redis or Valkey server is installed: put redis-server on the PATH";
+        let program = installed_program()?.ok_or(missing)?;
         let (directory, port) = (tempfile::tempdir()?, free_port(HOST));
         let mut process = ServerProcess::new(program, directory.path());
         process.add(["--bind", HOST, "--port", &port.to_string()]);
@@ -42,6 +43,10 @@ impl Server {
         };
         server.restart()?;
         Ok(server)
+    }
+
+    pub(crate) fn is_installed() -> Result<bool, Fault> {
+        Ok(installed_program()?.is_some())
     }
 
     /// Starts `count` servers.
@@ -112,17 +117,17 @@ impl Server {
     }
 }
 
-fn installed_program() -> Result<String, Fault> {
+fn installed_program() -> Result<Option<String>, Fault> {
     let candidates = match std::env::var("RINGLOCK_REDIS_SERVER") {
         Ok(program) => vec![program],
         Err(_) => vec!["redis-server".into(), "valkey-server".into()],
     };
     for program in candidates {
         match Command::new(&program).arg("--version").output() {
-            Ok(_) => return Ok(program),
+            Ok(_) => return Ok(Some(program)),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(format!("{program}: {error}").into()),
         }
     }
-    Err("no Redis or Valkey server is installed: put redis-server on the PATH".into())
+    Ok(None)
 }

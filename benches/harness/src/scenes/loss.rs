@@ -43,6 +43,10 @@ const STEP: Duration = Duration::from_millis(500);
 /// All modes run at the same time, on the same servers.
 pub(crate) async fn loss(run: &mut Run<'_>) -> Result<(), Fault> {
     run.note_local_servers("loss");
+    // A user who names nodes need not have a server program.
+    if !Server::is_installed()? {
+        return Ok(());
+    }
     // Separate servers: those of the stage must stay alive.
     let mut servers = Server::start_all(NODES)?;
     run.progress.inc_length(1);
