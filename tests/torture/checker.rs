@@ -153,8 +153,7 @@ fn violations(timeline: &Timeline<'_>, verdicts: &Verdicts) -> Vec<Violation> {
 fn asked_by(action: &Action) -> Option<crate::history::CallId> {
     match action {
         Action::Requested { call_id, .. }
-        | Action::IsOneOfMany { call_id }
-        | Action::IsInSearch { call_id, .. }
+        | Action::IsOneOfMany { call_id, .. }
         | Action::Launched { call_id, .. }
         | Action::Granted { call_id, .. }
         | Action::Refused { call_id, .. }

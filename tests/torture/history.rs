@@ -46,10 +46,8 @@ pub(crate) enum Action {
         ttl: Time,
         wait: Time,
     },
-    /// The request is a key of `acquire_many`, which gets a full attempt even after its wait.
-    IsOneOfMany { call_id: CallId },
-    /// The request is a key of `try_acquire_some`, which may need this many attempts in a row to reach its limit.
-    IsInSearch { call_id: CallId, attempts: u64 },
+    /// The request is one of several keys, and its call may make this many full `attempts` in a row after its wait.
+    IsOneOfMany { call_id: CallId, attempts: u64 },
     /// The lease is granted until `until`; timestamped after the call. `view` and `replicas` are
     /// the router's at that time. The library last checked the lease after `decided_after`.
     Granted {

@@ -170,19 +170,10 @@ impl Recorder {
         self.log.write(action);
     }
 
-    /// Records that the `count` requests from `first` are the keys of one `try_acquire_some` with this `limit`.
-    pub(crate) fn mark_search(&self, first: CallId, count: usize, limit: usize) {
-        // Each attempt after the first replaces a key that was not granted.
-        let attempts = (1 + count - limit) as u64;
+    /// Records that the `count` requests from `first` are the keys of one call, which may need `attempts` in a row.
+    pub(crate) fn mark_many(&self, first: CallId, count: usize, attempts: u64) {
         for call_id in (first..).take(count) {
-            self.log.write(Action::IsInSearch { call_id, attempts });
-        }
-    }
-
-    /// Records that the `count` requests from `first` are the keys of one `acquire_many`.
-    pub(crate) fn mark_many(&self, first: CallId, count: usize) {
-        for call_id in (first..).take(count) {
-            self.log.write(Action::IsOneOfMany { call_id });
+            self.log.write(Action::IsOneOfMany { call_id, attempts });
         }
     }
 

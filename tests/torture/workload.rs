@@ -215,7 +215,7 @@ impl LeaseHandle {
         let keys = self.keys();
         let recorder = &self.recorder;
         let first = recorder.asked(&keys, ttl, wait);
-        recorder.mark_many(first, keys.len());
+        recorder.mark_many(first, keys.len(), 1);
         let acquire = recorder
             .router
             .acquire_many(keys.clone())
@@ -245,7 +245,7 @@ impl LeaseHandle {
         keys.shuffle(&mut self.random);
         let recorder = &self.recorder;
         let first = recorder.asked(&keys, ttl, wait);
-        recorder.mark_many(first, keys.len());
+        recorder.mark_many(first, keys.len(), 1);
         // Without renewals, the first leases could end while the call waits for the last key.
         let acquire = recorder.router.acquire_many(keys.clone()).keep_alive();
         let acquire = acquire.ttl(ttl).wait(wait);
@@ -281,7 +281,8 @@ impl LeaseHandle {
             acquire = acquire.limit(limit);
         }
         let first = recorder.asked(&keys, ttl, Duration::ZERO);
-        recorder.mark_search(first, keys.len(), limit);
+        // Each attempt after the first replaces a key that was not granted.
+        recorder.mark_many(first, keys.len(), (1 + keys.len() - limit) as u64);
         let set = match acquire.label(&recorder.label(first, &keys)).await {
             Ok(set) => set,
             // Contention means that every key was busy.

@@ -1,4 +1,4 @@
-//! Finds the holders that have exceeded the capacity of their key. Every preset judges overlaps with this.
+//! Finds the holders that have exceeded the capacity of their key.
 
 /// The time in which a holder relied on `share` of a key's capacity.
 #[derive(Clone, Copy, Debug)]

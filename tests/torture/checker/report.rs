@@ -125,7 +125,6 @@ impl Counts {
             Action::FaultStarted { fault, .. } => *self.faults.entry(kind(fault)).or_default() += 1,
             Action::Ended { .. }
             | Action::IsOneOfMany { .. }
-            | Action::IsInSearch { .. }
             | Action::Stalled { .. }
             | Action::WaitedForCpu { .. }
             | Action::HeldDocument { .. }

@@ -134,8 +134,7 @@ impl<'a> Timeline<'a> {
                     self.went_by(reading, *call_id, view, replicas);
                 }
             }
-            Action::IsOneOfMany { call_id } => self.allow_attempts(*call_id, 1),
-            Action::IsInSearch { call_id, attempts } => self.allow_attempts(*call_id, *attempts),
+            Action::IsOneOfMany { call_id, attempts } => self.allow_attempts(*call_id, *attempts),
             Action::Abandoned { call_id } => {
                 self.answered(*call_id, at, Answer::Abandoned);
             }

@@ -286,6 +286,10 @@ fn a_decision_that_is_recorded_late_counts_from_when_it_can_have_been_made() {
     assert_eq!(extension(2001), [Claim::LeaseBounds]);
 }
 
+fn one_of_many(call_id: crate::history::CallId, attempts: u64) -> crate::history::Record {
+    call_record(1000, call_id, Action::IsOneOfMany { call_id, attempts })
+}
+
 #[test]
 fn a_call_that_comes_back_late_is_detected() {
     let a = call_id(1, 1);
@@ -302,7 +306,7 @@ fn a_call_that_comes_back_late_is_detected() {
     assert_eq!(broken(&records(0, 2101)), [Claim::Deadlines]);
     assert_eq!(broken(&records(10, 1150)), []);
     assert_eq!(broken(&records(10, 1151)), [Claim::Deadlines]);
-    let many = [call_record(1000, a, Action::IsOneOfMany { call_id: a })];
+    let many = [one_of_many(a, 1)];
     assert_eq!(broken(&with(&records(500, 2600), &many)), []);
     assert_eq!(
         broken(&with(&records(500, 2601), &many)),
@@ -369,7 +373,7 @@ fn a_search_gets_the_time_for_its_attempts_and_no_more() {
     let records = |done| {
         vec![
             asked(1000, call_id, 0),
-            call_record(1000, call_id, Action::IsInSearch { call_id, attempts }),
+            one_of_many(call_id, attempts),
             refused(done, call_id, Refusal::NoQuorum),
             by(9000, 1, Action::Moved { epoch: 1 }),
         ]
