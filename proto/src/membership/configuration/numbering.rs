@@ -5,8 +5,9 @@
 //! of that. A range therefore takes only half of what the clock has added while its proposer knew the
 //! previous view. Those periods never overlap.
 //!
-//! Formats 1 to 4 derive the range from the epoch. A cluster keeps such a format until its next
-//! bootstrap, so that earlier versions can share it.
+//! Formats 1 to 4 derive the range from the epoch. A cluster keeps such a format until its next bootstrap,
+//! because format 5 begins at a much higher epoch. Routers expect an exclusion to have the next epoch: they
+//! derive the previous one from its [placeholder](crate::membership::placeholder).
 
 use std::time::Duration;
 
