@@ -19,6 +19,7 @@ mod documents;
 mod fault_injector;
 mod fault_schedule;
 mod fenced_store;
+mod heap;
 mod history;
 mod layout;
 mod log;

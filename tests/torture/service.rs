@@ -23,6 +23,7 @@ use tokio::runtime::{Builder, Runtime};
 use self::application::{Application, HOT_PERMITS, LOAD_TIME, TTL};
 use self::ledger::{Ledger, Totals};
 use self::strain::{Strain, StrainedApplication};
+use crate::heap::heap_bytes;
 use crate::settings::Settings;
 
 const MEMBERS: usize = 4;
@@ -59,10 +60,7 @@ fn round(seed: u64, event: Event) -> Arc<Ledger> {
     let mut servers: Vec<_> = (0..=MEMBERS).map(|_| RedisServer::start()).collect();
     let routers: Vec<_> = (0..APPLICATIONS).map(|_| connect(&servers)).collect();
     let (victim, ledger) = (random.random_range(0..MEMBERS), Arc::new(Ledger::default()));
-    let (heap, dying_node) = (
-        leftovers::heap_bytes(),
-        (event == Event::Death).then(|| name(victim)),
-    );
+    let (heap, dying_node) = (heap_bytes(), (event == Event::Death).then(|| name(victim)));
     let strained = Strain::ALL.map(|strain| {
         let application = StrainedApplication {
             strain,

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::cpu_waits;
 use crate::decisions::with_poll_times;
+use crate::heap::HeapFloors;
 use crate::log::Log;
 use crate::process::{self, Reported};
 use crate::recorder::Recorder;
@@ -44,7 +45,9 @@ pub(crate) async fn work(reported: Reported, log: Arc<Log>, is_over: Arc<AtomicB
         let task = LeaseHandle::new(Arc::clone(&recorder), random).run();
         tasks.spawn(with_poll_times(task));
     }
+    let mut heap = HeapFloors::new();
     while !is_over.load(Ordering::Relaxed) {
+        heap.sample();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let all = async {
@@ -56,4 +59,5 @@ pub(crate) async fn work(reported: Reported, log: Arc<Log>, is_over: Arc<AtomicB
         .await
         .expect("tasks end");
     router.shutdown().await;
+    heap.check().unwrap();
 }

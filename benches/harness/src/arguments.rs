@@ -53,19 +53,6 @@ pub fn is_measurement() -> bool {
     std::env::args().any(|argument| argument == "--bench")
 }
 
-/// Returns `RINGLOCK_SEED`, or else a random seed. Prints the seed so a failure can be reproduced.
-pub fn seed() -> u64 {
-    let given = std::env::var("RINGLOCK_SEED").ok();
-    let seed = given.map_or_else(rand::random, |text| {
-        text.parse().unwrap_or_else(|_| {
-            eprintln!("error: RINGLOCK_SEED is a number");
-            std::process::exit(2)
-        })
-    });
-    println!("RINGLOCK_SEED={seed}");
-    seed
-}
-
 /// Returns the exit code of a benchmark whose results have bounds.
 pub fn verdict(is_good: bool) -> ExitCode {
     if is_good {

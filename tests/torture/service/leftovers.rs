@@ -1,15 +1,11 @@
 //! Checks that servers and routers return to their state from before the load.
 
-use std::alloc::System;
 use std::time::{Duration, Instant};
 
 use ringlock_test_support::{RedisServer, pause_since};
-use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
+use crate::heap::heap_bytes;
 use crate::service::ledger::{Finding, Ledger};
-
-#[global_allocator]
-static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// What a router may keep: its second connections and the spare capacity of its tables take about
 /// 200 kB, and a node that has joined takes 130 kB.
@@ -17,14 +13,6 @@ const MAX_GROWTH_PER_ROUTER: usize = 448 * 1024;
 
 /// Longer than the TTL of a wait queue, and than every cleanup timer of a router.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Returns the bytes that this process has allocated and not freed.
-pub(super) fn heap_bytes() -> usize {
-    let stats = ALLOCATOR.stats();
-    stats
-        .bytes_allocated
-        .saturating_sub(stats.bytes_deallocated)
-}
 
 /// Waits until nothing is left, and reports what remains at the timeout.
 pub(super) fn check(servers: &[RedisServer], heap_before: usize, routers: usize, ledger: &Ledger) {
