@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::seq::index;
+use rand::seq::{SliceRandom, index};
 use rand::{RngExt, SeedableRng};
 
 use crate::checker::resumption_bound;
@@ -73,6 +73,17 @@ const ALL: [Kind; 15] = [
     Kind::FillDisk,
     Kind::Pause,
     Kind::KillWorker,
+];
+
+/// The kinds that impair any server for as long as they last.
+const LASTING: [Kind; 7] = [
+    Kind::Kill,
+    Kind::Freeze,
+    Kind::Stall,
+    Kind::Cut,
+    Kind::Deaf,
+    Kind::Slow,
+    Kind::Fill,
 ];
 
 /// The kinds that require a shim.
@@ -182,18 +193,27 @@ pub(crate) fn plan(settings: &Settings, has_shim: bool) -> Vec<Planned> {
     planned
 }
 
-/// Plans one more fault, for the cluster that has healed. Availability is not judged around a change of the view or
-/// without a majority, and some presets have one of those during every other fault.
-pub(crate) fn last_fault(members: &[String], seed: u64) -> Planned {
-    let node = members[seed as usize % members.len()].clone();
-    Planned {
-        // The checker allows the routers 3 s to reconnect.
-        at: Duration::from_secs(4),
-        fault: Fault::Frozen { node },
-        span: Duration::from_secs(6),
-        chance: seed,
-        is_majority_fault: false,
-    }
+/// Plans faults of the preset's own kinds for the cluster that has healed, one at a time: another kind for each minute of
+/// the run. Availability is not judged around a change of the view or without a majority, and the faults of
+/// [`plan`] follow each other too closely to leave any such time.
+pub(crate) fn single_faults(settings: &Settings, members: &[String]) -> Vec<Planned> {
+    let mut random = StdRng::seed_from_u64(settings.seed);
+    let mut lasting = Vec::from(LASTING);
+    lasting.retain(|kind| kinds(settings).contains(kind));
+    lasting.shuffle(&mut random);
+    lasting.truncate(settings.length.as_secs().div_ceil(60) as usize);
+    let single = |kind| {
+        let node = members[random.random_range(0..members.len())].clone();
+        Planned {
+            // The checker allows the routers 3 s to reconnect.
+            at: Duration::from_secs(4),
+            fault: fault(kind, node, &settings.layout(), &mut random),
+            span: Duration::from_secs(6),
+            chance: random.random(),
+            is_majority_fault: false,
+        }
+    };
+    lasting.into_iter().map(single).collect()
 }
 
 /// Replaces no worker while a clock is stepped. A process cannot detect a step from before its

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::checker::{Claim, Rules, check};
 use crate::fault_injector::FaultInjector;
-use crate::fault_schedule::{last_fault, plan};
+use crate::fault_schedule::{plan, single_faults};
 use crate::history::{Action, Record, Time};
 use crate::log::{Log, read_all};
 use crate::process::{self, Role};
@@ -157,15 +157,21 @@ fn torture(settings: &Settings, directory: &Path, sockets: &Path) -> Vec<String>
     if let Err(error) = runtime.block_on(finish(&router, &log)) {
         problems.push(format!("the last change cannot be finished: {error}"));
     }
-    let impaired = testbed.heal();
-    if !impaired.is_empty() {
-        problems.push(format!("members that do not heal: {impaired:?}"));
-    }
-    println!("healed after {:?}", began.elapsed());
+    let mut heal = || {
+        let impaired = testbed.heal();
+        if !impaired.is_empty() {
+            problems.push(format!("members that do not heal: {impaired:?}"));
+        }
+        println!("healed after {:?}", began.elapsed());
+    };
+    heal();
     if !settings.preset.is_deployment() {
-        let last = last_fault(&testbed.members(), settings.seed);
-        std::thread::sleep(last.at);
-        injector.one(&last);
+        for single in single_faults(settings, &testbed.members()) {
+            println!("alone: {:?}", single.fault);
+            std::thread::sleep(single.at);
+            injector.one(&single);
+            heal();
+        }
     }
     failed.extend(processes.stop_workers(Role::Worker));
     if !failed.is_empty() {

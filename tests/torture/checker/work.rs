@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::checker::overlaps::{Usage, overlaps};
 use crate::checker::report::show;
 use crate::checker::verdicts::{Claim, Verdicts, Violation};
 use crate::history::{Action, Ending, Form, Record, SECOND, Time};
@@ -21,6 +22,17 @@ struct Work {
     first: Time,
     /// When the poll of the last step began.
     last: Time,
+}
+
+impl Work {
+    fn usage(&self) -> Usage<Time> {
+        Usage {
+            start: self.first,
+            // The poll of a single step began before the step was recorded.
+            end: self.last.max(self.first + 1),
+            share: 1,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Default)]
@@ -77,18 +89,18 @@ impl WorkReport {
         // Without a fault, only work that outlasts a TTL depends on renewals.
         let min_age = if ending == Ending::Release { ttl } else { 0 };
         let is_judged = work.first + min_age < at && at <= work.last + MAX_STEP_GAP;
-        let overlap = work.last.saturating_sub(next.first);
+        let has_overlap = !overlaps(&[work.usage(), next.usage()], 1).is_empty();
         let cases = self.cases.entry((work.form, ending)).or_default();
         cases.judged += u64::from(is_judged);
-        cases.overlaps += u64::from(overlap > 0);
+        cases.overlaps += u64::from(has_overlap);
         if work.form == Form::With {
             return;
         }
         self.verdicts.examined(Claim::Work, u64::from(is_judged));
-        if overlap > 0 {
+        if has_overlap {
             let text = format!(
                 "the work under {key:?} ran for {} after the next holder began; {ending:?} at {at}",
-                show(overlap)
+                show(work.usage().end - next.first)
             );
             self.verdicts.broken(Claim::Work, next.first, &[], text);
         }
