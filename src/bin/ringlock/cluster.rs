@@ -18,7 +18,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use ringlock::rebalancer::ViewId;
 use ringlock::unstable::node::redis::inspect::{Facts, Inspector, Server};
 use ringlock::{Config, Key, NodeConfig, NodeError, NodeErrorKind, OnDataLoss};
@@ -170,13 +170,11 @@ impl Cluster {
             snapshot.set_on_data_loss(setting);
         }
         if let (None, Some(view)) = (&snapshot.view, snapshot.stored_view()) {
-            for report in &snapshot.server_reports {
-                if let Ok(seen) = &report.seen {
-                    (report.node.server)
-                        .check_is_no_copy(&self.config, &view, &seen.status)
-                        .await?;
-                }
-            }
+            let checks = snapshot.server_reports.iter().filter_map(|report| {
+                let (server, status) = (&report.node.server, &report.seen.as_ref().ok()?.status);
+                Some(server.check_is_no_copy(&self.config, &view, status))
+            });
+            try_join_all(checks).await?;
         }
         let unasked = match &snapshot.view {
             None => snapshot.stored_members_elsewhere(),

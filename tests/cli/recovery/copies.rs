@@ -53,6 +53,22 @@ fn a_restarted_server_is_no_copy_of_itself() {
 }
 
 #[test]
+fn an_unrelated_server_at_the_address_in_the_view_is_no_original() {
+    let mut testbed = Testbed::short(1, 1, 1);
+    save(&testbed.servers[0]);
+    testbed.servers[0].kill();
+    let mut moved = RedisServer::start();
+    moved.kill();
+    let backup = |server: &RedisServer| server.directory().join("dump.rdb");
+    std::fs::rename(backup(&testbed.servers[0]), backup(&moved)).unwrap();
+    moved.spawn();
+    testbed.servers[0].spawn();
+    testbed.configure(&[moved.url()], 1, SHORT);
+    let run = testbed.run(&["exec", "billing", "--", "true"]);
+    assert_eq!(run.code, 0, "{run:?}");
+}
+
+#[test]
 fn the_new_primary_after_a_switchover_is_no_copy() {
     let (old, old_port) = RedisServer::start_on_tcp(&["--repl-diskless-sync-delay", "0"]);
     let (new, new_port) =

@@ -11,7 +11,7 @@ use crate::node::redis::connection::server_info::Identity;
 use crate::node::redis::connection::stream::Stream;
 use crate::node::redis::resp::encoder::command;
 use crate::node::redis::resp::error_reply::ErrorReply;
-use crate::node::redis::resp::parser::Replies;
+use crate::node::redis::resp::parser::{Replies, split_replies};
 use crate::proto::membership::identity::original_of;
 use crate::proto::membership::view::View;
 use crate::proto::node::message::NodeStatus;
@@ -60,8 +60,8 @@ impl Server {
         })
     }
 
-    /// Returns true if `other` is another server and no replica of this one, without sending it a password. Any server answers an unknown protocol
-    /// version before the login, and counts that rare error.
+    /// Returns true if `other` is another server, no replica of this one, and may have a member's state. It gets no password: any server
+    /// answers an unknown protocol version before the login, and counts that rare error.
     async fn differs_from(&self, other: &Self, attempt: &Attempt) -> Option<bool> {
         let mut own = Exchange::open(&self.address, attempt).await.ok()?;
         let before = protocol_errors(&mut own).await?;
@@ -78,11 +78,19 @@ impl Server {
             return Some(false);
         }
         let mut anonymous = Exchange::resume(stream, &other.address);
-        let reply = anonymous
-            .ask(|out| command(out, &[b"HELLO", b"0"]), 1)
-            .await
-            .ok()?;
-        let is_counted = ErrorReply::first(&reply)?.code == "NOPROTO";
+        let (database, state) = (other.address.database.to_string(), other.state("m"));
+        let questions = |out: &mut Vec<u8>| {
+            command(out, &[b"HELLO", b"0"]);
+            command(out, &[b"SELECT", database.as_bytes()]);
+            command(out, &[b"EXISTS", &state]);
+        };
+        let replies = anonymous.ask(questions, 3).await.ok()?;
+        let [hello, _, exists] = split_replies(&replies);
+        // A loopback address in the view can lead to this machine's own server.
+        if Replies::new(exists).int() == Some(0) {
+            return Some(false);
+        }
+        let is_counted = ErrorReply::first(hello)?.code == "NOPROTO";
         Some(is_counted && protocol_errors(&mut own).await? == before)
     }
 }
