@@ -30,7 +30,7 @@ use crate::runtime::fork::SameProcess;
 /// The `Vec` arrives only once the slowest key has its result. The call waits for all keys at once, except where that
 /// could deadlock. If a key is held by another multi-key call, by readers or as a retained lease, the call releases the
 /// keys that follow that key in byte order, and waits for that key alone. If the key stays busy, the following keys are
-/// acquired only during the last tenth of the wait. To skip busy keys, use
+/// acquired only during the last tenth of the wait. A call with [`attempts`](Self::attempts) never waits in order. To skip busy keys, use
 /// [`try_acquire_some`](crate::Router::try_acquire_some).
 ///
 /// The stream waits for all keys at once. A caller that keeps its guards until the stream ends can deadlock with

@@ -23,8 +23,8 @@ use crate::telemetry::handles;
 /// key whose holders keep changing would fail too.
 const RESERVE_DIVISOR: u32 = 10;
 
-/// The first and the longest pause between two inspections of the first open key.
-const INSPECTION_PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
+/// The first and the longest pause between two inspections of the first open key. A short wait has shorter pauses.
+const INSPECTION_PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_secs(1)];
 
 type Results = [Option<Result<Guard, Error>>];
 
@@ -75,7 +75,8 @@ impl Gathering {
         let yields_until = ordered_time.map_or(Instant::MAX, |it| self.started + it);
         let all = 0..self.keys.len();
         loop {
-            let may_yield = !retry.is_one_try() && clock::now() < yields_until;
+            // Counted attempts end by themselves, and would begin anew after each yield.
+            let may_yield = retry.max_attempts().is_none() && clock::now() < yields_until;
             let first = tokio::select! {
                 biased;
                 () = self.take(all.clone(), results) => return,
@@ -103,6 +104,8 @@ impl Gathering {
     /// Waits until the first open key has a holder that may be waiting for a later key, and returns its place.
     async fn key_of_a_set(&self) -> usize {
         let [mut pause, longest] = INSPECTION_PAUSES;
+        let wait = self.each.retry.wait.unwrap_or(Duration::MAX);
+        let longest = (wait / (2 * RESERVE_DIVISOR)).clamp(pause, longest);
         loop {
             clock::sleep_until(clock::now() + pause).await;
             let first = self.first_open.load(Relaxed);

@@ -144,6 +144,32 @@ async fn a_busy_key_gets_its_attempts_once() {
 
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn the_attempts_at_the_keys_of_another_set_run_at_once() {
+    let cluster = Cluster::start(Arm::Memory, 3);
+    let (router, other) = (cluster.router(1).await, cluster.router(1).await);
+    let _theirs = other.acquire_all(names(50)).await.unwrap();
+    let start = tokio::time::Instant::now();
+    let call = router.acquire_many(names(100)).attempts(3);
+    let results = call.retry_delay(ms(200)).await;
+    assert_eq!(results.iter().filter(|it| it.1.is_ok()).count(), 50);
+    assert!(start.elapsed() < ms(1_000), "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_long_wait_behind_a_plain_holder_takes_few_requests() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let (router, other) = (cluster.router(1).await, cluster.router(1).await);
+    let _theirs = other.acquire("a").await.unwrap();
+    let before = cluster.memory(0).requests();
+    let results = router.acquire_many(["a", "b"]).await;
+    assert_eq!(granted(&results), ["b"]);
+    let requests = cluster.memory(0).requests() - before;
+    assert!(requests < 120, "{requests} in 15 s");
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn one_attempt_does_not_wait_for_its_own_process() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;
