@@ -16,19 +16,29 @@ use crate::telemetry::handles;
 /// # Cancel safety
 /// The same as for the acquire that it was made from.
 #[must_use = "an acquire does nothing until it is awaited"]
-pub struct Acquiring<T>(SameProcess<BoxFuture<'static, Result<T, Error>>>);
+pub struct Acquiring<T> {
+    work: Work<T>,
+    /// Polling needs `T: Send`, which generic callers should not have to state.
+    poll: PollWork<T>,
+}
 
-impl<T> Acquiring<T> {
+type Work<T> = SameProcess<BoxFuture<'static, Result<T, Error>>>;
+type PollWork<T> = fn(Pin<&mut Work<T>>, &mut Context<'_>) -> Poll<Result<T, Error>>;
+
+impl<T: Send> Acquiring<T> {
     pub(crate) fn new(origin: &ProcessOrigin, work: BoxFuture<'static, Result<T, Error>>) -> Self {
-        Self(SameProcess::new(origin, work, || Err(Error::Forked)))
+        Self {
+            work: SameProcess::new(origin, work, || Err(Error::Forked)),
+            poll: Work::poll,
+        }
     }
 }
 
-impl<T: Send> Future for Acquiring<T> {
+impl<T> Future for Acquiring<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let result = ready!(Pin::new(&mut self.0).poll(context));
+        let result = ready!((self.poll)(Pin::new(&mut self.work), context));
         handles::report_after_call();
         Poll::Ready(result)
     }

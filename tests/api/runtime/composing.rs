@@ -41,3 +41,13 @@ async fn scoped_work_can_be_spawned_in_every_form() {
     ];
     assert!(counted.is_sorted_by(|one, next| one < next), "{counted:?}");
 }
+
+#[tokio::test]
+async fn generic_code_awaits_an_acquire_without_a_bound() {
+    async fn finish<T>(call: ringlock::Acquiring<T>) -> T {
+        call.await.unwrap()
+    }
+    let router = Router::in_memory(1).await.unwrap();
+    let guard = finish(router.acquire("k").into_future()).await;
+    assert!(guard.loss().is_none());
+}
