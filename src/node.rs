@@ -406,15 +406,15 @@ const STALLED_RUNTIME_MARGIN: Duration = Duration::from_millis(250);
 ///
 /// Cancel safe: dropping the call leaves the request in flight.
 pub(crate) async fn call(node: &dyn Node, request: Request, deadline: Instant) -> Answer {
-    call_and_inspect(node, request, deadline, |_| {}).await
+    call_and_inspect(node, request, (deadline, ReplyTimeout::default()), |_| {}).await
 }
 
 /// Like [`call`], but also passes the node's answer to `inspect`, even if the call has been dropped.
-/// `inspect` must be quick and must not block.
+/// `inspect` must be quick and must not block. A node that is busy with other requests has until the `reply_timeout`.
 pub(crate) async fn call_and_inspect(
     node: &dyn Node,
     request: Request,
-    deadline: Instant,
+    (deadline, reply_timeout): (Instant, ReplyTimeout),
     inspect: impl Fn(&Answer) + Send + Sync + 'static,
 ) -> Answer {
     let mailbox = Arc::new(Mailbox {
@@ -424,10 +424,11 @@ pub(crate) async fn call_and_inspect(
     node.submit(
         request,
         deadline,
-        ReplyTo::new(Arc::clone(&mailbox) as Arc<dyn Sink>, 0),
+        ReplyTo::new(Arc::clone(&mailbox) as Arc<dyn Sink>, 0).with(reply_timeout),
     );
     let answer = std::future::poll_fn(|context| mailbox.poll(context));
-    let answer = StallAwareTimeout::until(deadline.max(clock::now()) + STALLED_RUNTIME_MARGIN)
+    let latest = deadline.max(reply_timeout.latest).max(clock::now());
+    let answer = StallAwareTimeout::until(latest + STALLED_RUNTIME_MARGIN)
         .limit(answer)
         .await;
     answer.unwrap_or_else(|| {

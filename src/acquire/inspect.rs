@@ -171,13 +171,17 @@ impl Leases {
 
     async fn ask_holders(&self, view_nodes: &ViewNodes, key: &Key, replies: Replies) -> Answers {
         let ttl = self.defaults.ttl.at_most(view_nodes.view.max_ttl());
-        let deadline = view_nodes.deadline(ttl, clock::now(), None);
+        let now = clock::now();
+        // The request queues behind this router's acquires.
+        let busy = view_nodes.reply_timeout(ttl, now, Some(now + ttl.get()));
+        let limits = (view_nodes.deadline(ttl, now, None), busy);
         let placement = view_nodes.view.place(key);
         let ask = async |&node: &NodeIndex| {
             let (view, key) = (view_nodes.view.id(), key.clone());
             let request = Request::Inspect { view, key };
             let handle = view_nodes.handle(node);
-            (node, node::call(&*handle.node, request, deadline).await)
+            let answer = node::call_and_inspect(&*handle.node, request, limits, |_| {});
+            (node, answer.await)
         };
         let mut pending: FuturesUnordered<_> = placement.nodes().iter().map(ask).collect();
         let mut answers = Answers::new(placement);

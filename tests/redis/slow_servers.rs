@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use ringlock::{Init, Router};
 use ringlock_test_support::fake::{Answers, FakeServer};
-use ringlock_test_support::{Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, until_ok};
+use ringlock_test_support::proxy::{Mode, Proxy};
+use ringlock_test_support::{
+    Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, is_waiting, until_ok,
+};
+use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
 
 /// More than the default node timeout, and less than a connection may be silent.
@@ -117,4 +121,24 @@ async fn a_lease_that_is_not_renewed_does_not_arrive_half_spent() {
     let call = router.acquire(KEY).ttl(ttl).wait(TEST_TIMEOUT);
     let (guard, has_waited) = during_a_stall(&cluster, call.into_future()).await;
     assert!(has_waited && guard.unwrap().remaining() > ttl - STALL);
+}
+
+#[tokio::test]
+async fn an_inspection_outlasts_the_acquires_that_are_ahead_of_it() {
+    let server = RedisServer::start();
+    let network = Proxy::in_mode(server.socket(), Mode::SlowReplies(STALL / 10));
+    let builder = Router::builder().node("a", network.url()).init(Init::Now);
+    // It reads no reply before the test waits.
+    let router = builder.on_current_runtime().connect().await.unwrap();
+    let set = |name| router.acquire_all((0..1_000).map(move |key| format!("{name}/{key}")));
+    let mut sets = Vec::from_iter((0..16).map(|name| set(name).into_future()));
+    for set in &mut sets {
+        assert!(is_waiting(&mut unconstrained(set)).await);
+    }
+    let start = std::time::Instant::now();
+    assert!(router.inspect(KEY).await.unwrap().is_none());
+    assert!(
+        start.elapsed() > Duration::from_millis(500),
+        "it has not queued"
+    );
 }

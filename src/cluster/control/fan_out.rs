@@ -10,7 +10,7 @@ use crate::clock::{self, StallAwareTimeout};
 use crate::cluster::nodes::NodeHandle;
 use crate::config::timeouts::HANDSHAKE_STEPS;
 use crate::config::timeouts::MAX_STEP_TIMEOUT;
-use crate::node::{self, Node};
+use crate::node::{self, Node, ReplyTimeout};
 use crate::proto::node::message::{Answer, NodeError, NodeErrorKind, Request};
 use crate::proto::quorum::majority;
 use crate::proto::time::Instant;
@@ -100,5 +100,6 @@ async fn timed_call(handle: NodeHandle, request: Request, deadline: Instant) -> 
     let (reply_time, sent_at) = (handle.reply_time, clock::now());
     let record =
         move |answer: &Answer| reply_time.record(answer, clock::now().saturating_since(sent_at));
-    node::call_and_inspect(&*handle.node, request, deadline, record).await
+    let limits = (deadline, ReplyTimeout::default());
+    node::call_and_inspect(&*handle.node, request, limits, record).await
 }
