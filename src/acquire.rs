@@ -304,7 +304,8 @@ impl Acquire {
     ///   most turns.
     /// - If a router waits for more than 65,536 keys on one server, the further calls poll.
     /// - If a call's future is not polled when its turn comes, as in a stream with a slow loop
-    ///   body, other calls go first after 0.1 s.
+    ///   body, other calls go first after 0.1 s. They wait for it once it has missed two turns, or sooner if its wait is short.
+    ///   A call that a spawned task awaits directly has 1 s, because its runtime may be busy.
     ///
     /// Passing a key to another process takes about two round trips, and in a Redis Cluster one
     /// `PUBLISH` over the cluster bus.

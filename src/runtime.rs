@@ -22,4 +22,4 @@ pub(crate) mod thread;
     allow(dead_code, reason = "only connections to servers have batches")
 )]
 pub(crate) mod wake;
-mod worker;
+pub(crate) mod worker;

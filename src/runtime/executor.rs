@@ -16,8 +16,8 @@ use crate::clock::timer;
 use crate::error::Error;
 use crate::runtime::application::ApplicationContext;
 use crate::runtime::fork::ProcessOrigin;
-use crate::runtime::helper;
 use crate::runtime::thread::Thread;
+use crate::runtime::{helper, worker};
 
 /// Spawns tasks on one runtime. An executor and its tasks keep their thread running.
 #[derive(Clone, Debug)]
@@ -172,6 +172,7 @@ impl Future for Task {
         let Some(mut work) = self.work.take() else {
             return Poll::Ready(());
         };
+        worker::note_task_waker(context.waker());
         let polled = work.as_mut().poll(context);
         self.work = polled.is_pending().then_some(work);
         polled

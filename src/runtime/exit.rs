@@ -100,7 +100,7 @@ impl ExitWork {
             }
         });
         handle.spawn(async move {
-            worker::mark().await;
+            worker::mark();
             while work.list.changed().await.is_ok() {}
         });
     }

@@ -104,11 +104,6 @@ impl Caller {
         }
     }
 
-    /// Returns true if the caller waits on a worker, with the waker of its task.
-    pub(crate) fn is_task(&self) -> bool {
-        self.place.as_ref().is_some_and(|it| it.nested.is_none())
-    }
-
     /// Adds the caller to the current batch, or else returns its waker.
     #[must_use = "wake it outside of all mutexes"]
     pub(crate) fn answer(&mut self) -> Option<Waker> {
@@ -220,7 +215,7 @@ impl Relay {
 }
 
 async fn wake_in_runtime(relayed: Arc<Mutex<Relayed>>, sender: Arc<impl Batching>) {
-    worker::mark().await;
+    worker::mark();
     let woken = {
         let mut relayed = relayed.lock();
         (relayed.tasks, relayed.since) = (relayed.tasks - 1, None);

@@ -1,9 +1,8 @@
 //! What ringlock knows about the worker of an application's runtime on which a caller waits.
 
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
-use std::sync::{Arc, Weak};
-use std::task::{Poll, RawWakerVTable, Waker};
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::{RawWakerVTable, Waker};
 
 use tokio::runtime::{self, Handle};
 use tokio::task;
@@ -11,18 +10,30 @@ use tokio::task;
 /// A task, or `None` for `block_on`, and what its [`Nested`] callers refer to.
 type Turn = (Option<task::Id>, Arc<()>);
 
+/// Recognizes the wakers of tokio's tasks, once one of ringlock's has run.
+static TASK_WAKERS: OnceLock<&'static RawWakerVTable> = OnceLock::new();
+
 thread_local! {
-    /// Recognizes the wakers of tokio's tasks. Set only on workers, which tokio does not tell from blocking threads.
-    static TASK_WAKERS: Cell<Option<&'static RawWakerVTable>> = const { Cell::new(None) };
+    /// tokio does not tell workers from blocking threads.
+    static IS_WORKER: Cell<bool> = const { Cell::new(false) };
 
     /// The task of the last [`Nested`] caller here.
     static LAST_TASK: RefCell<Option<Turn>> = const { RefCell::new(None) };
 }
 
-/// Records that the current thread is a worker. Must be awaited directly by a task.
-pub(super) async fn mark() {
-    let wakers = poll_fn(|context| Poll::Ready(context.waker().vtable())).await;
-    TASK_WAKERS.set(Some(wakers));
+/// Records that the current thread is a worker. Must be called by a task.
+pub(super) fn mark() {
+    IS_WORKER.set(true);
+}
+
+/// Must be called with the waker that tokio has given a task.
+pub(super) fn note_task_waker(waker: &Waker) {
+    TASK_WAKERS.get_or_init(|| waker.vtable());
+}
+
+/// Returns true if `waker` is that of a task, and not of a stream or of `block_on`.
+pub(crate) fn is_task_waker(waker: &Waker) -> bool {
+    (TASK_WAKERS.get()).is_some_and(|&it| std::ptr::eq(waker.vtable(), it))
 }
 
 /// A caller's place in a runtime.
@@ -39,7 +50,10 @@ impl Place {
     /// Returns `None` outside a runtime, and for a task on a thread that is not a worker.
     pub(super) fn current(waker: &Waker) -> Option<Self> {
         let task = task::try_id();
-        let is_nested = task.is_none() || !std::ptr::eq(waker.vtable(), TASK_WAKERS.get()?);
+        if task.is_some() && !IS_WORKER.get() {
+            return None;
+        }
+        let is_nested = task.is_none() || !is_task_waker(waker);
         Some(Self {
             runtime: Handle::try_current().ok()?.id(),
             nested: is_nested.then(|| Nested::new(task)),

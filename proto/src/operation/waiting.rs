@@ -38,6 +38,19 @@ const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 /// A new head waits for a release for this many average turns, before it attempts without one.
 const TURNS_TO_WATCH: u32 = 4;
 
+/// The least [`collection_time`] of a lock for a caller that is a task of its own. A busy runtime delays all tasks alike, so
+/// passing one would gain nothing (U2).
+pub const TASK_COLLECTION_TIME: Duration = Duration::from_secs(1);
+
+/// How many turns a caller that is polled late may lose to punctual ones.
+const MAX_MISSES: u8 = 2;
+
+/// Returns true if punctual callers may cut the [`collection_time`] of a caller short (U2). It has had that many `misses`, was
+/// `late` the last time, and has `left` of its wait. Otherwise they wait for it, or it would starve.
+pub fn may_be_passed(misses: u8, late: Duration, left: Duration) -> bool {
+    misses < MAX_MISSES && left > late.saturating_mul(2)
+}
+
 /// Returns how long a grant is kept for a caller that is not polled (U2). A caller that has been `late`
 /// before gets more time, so that one in a slow loop or on a busy runtime is served too.
 pub fn collection_time(late: Duration) -> Duration {

@@ -20,7 +20,7 @@ impl AcquirePermitCall {
             self.limit(&self.each.leases.nodes())?;
             let mut refusal = None;
             // A direct attempt would keep the permits of a slow consumer idle.
-            if tries.late.is_none() {
+            if tries.misses == 0 {
                 match self.attempt_unless_queued(&mut tries.attempts).await? {
                     Ok(guards) => return Ok(guards),
                     Err(Some(it)) if self.is_out_of_time() || !it.error.is_transient() => {

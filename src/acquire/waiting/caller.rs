@@ -13,7 +13,7 @@ use crate::acquire::waiting::mailbox::Mailbox;
 use crate::clock;
 use crate::error::Error;
 use crate::lease::local_queue::Successor;
-use crate::proto::operation::waiting::collection_time;
+use crate::proto::operation::waiting::{collection_time, may_be_passed};
 use crate::proto::time::Instant;
 
 /// What a call brings to its lane.
@@ -33,8 +33,9 @@ pub(in crate::acquire) struct Tries {
     /// Orders the call among the others.
     pub(in crate::acquire) arrived: Instant,
     pub(in crate::acquire) attempts: u32,
-    /// How late the call was polled, if the lane has had to go on without it.
-    pub(in crate::acquire) late: Option<Duration>,
+    /// How often the lane has had to go on without the call, and how late the call was polled the last time.
+    pub(in crate::acquire) misses: u8,
+    pub(in crate::acquire) late: Duration,
 }
 
 /// Dropping a caller leaves the lane, and releases an uncollected grant.
@@ -56,10 +57,13 @@ impl Arrival {
     /// Adds the call to the lane for its `demand`, which it opens if necessary.
     pub(in crate::acquire) fn join<D: Demand>(self, demand: D, tries: Tries) -> Caller<D> {
         let (limits, now) = (demand.call().limits, clock::now());
+        let gives_up_at = limits.answer_by().unwrap_or(Instant::MAX);
+        let left = gives_up_at.saturating_since(now);
         let member = Arc::new(Member {
             demand,
-            gives_up_at: limits.answer_by().unwrap_or(Instant::MAX),
-            collection_time: collection_time(tries.late.unwrap_or_default()).min(limits.ttl.get()),
+            gives_up_at,
+            collection_time: collection_time(tries.late).min(limits.ttl.get()),
+            may_be_passed: may_be_passed(tries.misses, tries.late, left),
             mailbox: Mailbox::default(),
         });
         let waiting = Waiting {
@@ -152,7 +156,8 @@ impl<D: Demand> Caller<D> {
         result?;
         let uncollected = self.lane.state.lock().grants.remove(&self.id);
         if uncollected.is_none() {
-            tries.late = Some(clock::now().saturating_since(called_at));
+            tries.misses = tries.misses.saturating_add(1);
+            tries.late = clock::now().saturating_since(called_at);
         }
         Ok(uncollected.map(|it| it.served))
     }

@@ -3,7 +3,8 @@
 //! The callers form a *lane*, in their order of arrival. The lane's task attempts for
 //! them, and leaves each grant for its caller to collect. A grant that is not collected soon is
 //! released, and its caller joins again when it is polled (U2). So does a caller that has not reacted to a
-//! *roll call*, in which the lane wakes callers to find out whether they are polled.
+//! *roll call*, in which the lane wakes callers to find out whether they are polled. A caller that is a task of its own
+//! gets no roll call, and more time: if it is late, its runtime is busy.
 //!
 //! The key's local queue stores the lane, and gives it every turn that begins while it is open. If no other process
 //! is known to want the key, the lane passes the turn straight to its first caller, which costs the least.
@@ -37,7 +38,7 @@ use crate::lease::leases::Leases;
 use crate::lease::local_queue::ticket::Ticket;
 use crate::lease::local_queue::{QueueId, Successor};
 use crate::lease::state::Lease;
-use crate::proto::operation::waiting::collection_time;
+use crate::proto::operation::waiting::{TASK_COLLECTION_TIME, collection_time};
 use crate::proto::time::Instant;
 use crate::runtime::inline_task::InlineTask;
 
@@ -119,7 +120,23 @@ pub(in crate::acquire) struct Member<D> {
     /// When the caller has given up, even if it has not been polled.
     pub(super) gives_up_at: Instant,
     pub(super) collection_time: Duration,
+    /// Whether punctual callers cut that time short.
+    pub(super) may_be_passed: bool,
     pub(super) mailbox: Mailbox,
+}
+
+impl<D: Demand> Member<D> {
+    /// Returns how long a grant awaits this caller, and whether punctual callers cut that short.
+    fn allowance(&self) -> (Duration, bool) {
+        if self.is_batched() {
+            (self.collection_time, false)
+        } else if self.mailbox.is_task() {
+            let time = TASK_COLLECTION_TIME.min(self.call().limits.ttl.get());
+            (self.collection_time.max(time), false)
+        } else {
+            (self.collection_time, self.may_be_passed)
+        }
+    }
 }
 
 impl<D> Deref for Member<D> {
@@ -148,7 +165,8 @@ impl<D: Demand> Waiting<D> {
 
     /// Returns true if the caller has ignored a roll call.
     pub(super) fn is_absent(&self, now: Instant) -> bool {
-        self.member.mailbox.unread_for(now) >= self.member.collection_time / 2
+        let unread_for = self.member.mailbox.unread_for(now);
+        !unread_for.is_zero() && unread_for >= self.member.allowance().0 / 2
     }
 }
 
@@ -163,6 +181,7 @@ pub(super) struct Uncollected<G> {
     /// When to look at it next, and whether a roll call was made at the last look.
     due: Instant,
     has_called: bool,
+    may_be_passed: bool,
     /// How much longer than that it may await its caller.
     rest: Duration,
 }
@@ -196,12 +215,13 @@ impl<D: Demand> State<D> {
 
     /// Leaves something for a waiting caller to collect.
     fn serve(&mut self, id: CallerId, served: Served<D::Grant>, now: Instant) {
-        let time = self.waiting[&id].member.collection_time;
+        let (time, may_be_passed) = self.waiting[&id].member.allowance();
         let step = TIDY_INTERVAL.min(time / 2);
         let uncollected = Uncollected {
             served,
             due: now + step,
             has_called: false,
+            may_be_passed,
             rest: time - step,
         };
         self.tidy_at = self.tidy_at.min(uncollected.due);
@@ -214,7 +234,8 @@ impl<D: Demand> State<D> {
         let is_any_polled =
             || (self.waiting.values()).any(|it| it.member.mailbox.unread_for(now).is_zero());
         let missed = self.grants.extract_if(.., |_, it| {
-            it.due <= now && (it.rest.is_zero() || it.has_called && !is_batched && is_any_polled())
+            it.due <= now
+                && (it.rest.is_zero() || it.has_called && it.may_be_passed && is_any_polled())
         });
         let missed = Vec::from_iter(missed.map(|(_, it)| it.served));
         while let Some((&id, first)) = self.waiting.first_key_value()
@@ -229,9 +250,11 @@ impl<D: Demand> State<D> {
         let calls = now >= self.next_roll_call && self.grants.values().any(|it| it.due <= now);
         if calls {
             self.next_roll_call = now + ROLL_CALL_INTERVAL.mul_f64(self.waiting.len() as f64);
-            self.waiting
-                .values()
-                .for_each(|it| it.member.mailbox.call(now));
+            // Each task would take a place in a busy runtime's queue, ahead of the next one that has a grant.
+            let mailboxes = self.waiting.values().map(|it| &it.member.mailbox);
+            mailboxes
+                .filter(|it| !it.is_task())
+                .for_each(|it| it.call(now));
         }
         for late in self.grants.values_mut().filter(|it| it.due <= now) {
             let step = TIDY_INTERVAL.min(late.rest);
@@ -488,7 +511,7 @@ impl<D: Demand> Successor<Lease> for Lane<D> {
         state.prune(now);
         match state.waiting.first_key_value() {
             Some((&id, first)) if first.can_use(&ticket) => {
-                state.callers_turn = (Some(ticket.number()), now + collection_time(Duration::ZERO));
+                state.callers_turn = (Some(ticket.number()), now + first.member.allowance().0);
                 state.serve(id, Served::Turn(ticket), now);
                 let sooner = (state.tidy_at < tidy_at).then_some(state.tidy_at);
                 drop(state);

@@ -185,7 +185,7 @@ impl AcquireCall<'_> {
         let mut tries = Tries {
             arrived: clock::now(),
             attempts: arrival.refusal.is_some().into(),
-            late: None,
+            ..Tries::default()
         };
         // The future of an `async fn` would hold `arrival` twice.
         async move {

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::clock;
 use crate::error::Error;
 use crate::proto::time::Instant;
-use crate::runtime::wake;
+use crate::runtime::{wake, worker};
 
 /// A caller's attempts so far, and its error. Without one, it collects its grant or comes again.
 pub(super) type Outcome = (u32, Result<(), Error>);
@@ -24,6 +24,7 @@ struct State {
     caller: wake::Caller,
     /// When the caller was first woken since its last poll.
     called_at: Option<Instant>,
+    is_task: bool,
 }
 
 impl Mailbox {
@@ -43,9 +44,9 @@ impl Mailbox {
         now.saturating_since(self.0.lock().called_at.unwrap_or(now))
     }
 
-    /// Returns true if the caller is known to be polled whenever its task is.
+    /// Returns true if the caller has the waker of its task. Such a caller is almost always polled when that task runs.
     pub(super) fn is_task(&self) -> bool {
-        self.0.lock().caller.is_task()
+        self.0.lock().is_task
     }
 
     /// Returns the outcome, and when the caller was woken.
@@ -55,6 +56,7 @@ impl Mailbox {
             return Poll::Ready((outcome, called_at));
         }
         state.caller.register(context);
+        state.is_task = worker::is_task_waker(context.waker());
         Poll::Pending
     }
 }

@@ -1,5 +1,6 @@
 //! The lane of a busy key: callers that are not polled or are canceled, and changes of the view.
 
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -9,6 +10,7 @@ use ringlock::{Error, Key, Router};
 use ringlock_test_support::{
     ARMS, Arm, Cluster, KEY, TEST_TIMEOUT, eventually, is_waiting, ms, random_fraction,
 };
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 type Call = BoxFuture<'static, Result<Box<dyn Send>, Error>>;
@@ -266,4 +268,72 @@ async fn waiters_that_were_late_once_delay_a_punctual_one_for_a_moment() {
     sleep(ms(1_500)).await;
     assert!(poll());
     drop(router.acquire(KEY).wait(ms(300)).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_waiter_in_a_slow_loop_does_not_starve_behind_punctual_ones() {
+    // Calls that poll for permits have no order (U8).
+    let ordered = KINDS.into_iter().filter(|&it| it != Kind::PollingPermit);
+    let unlimited = ordered.flat_map(|it| [200, 2_000].map(|body| (it, body, Duration::MAX)));
+    for (kind, body, wait) in unlimited.chain([(Kind::Lock, 2_000, ms(3_000))]) {
+        let cluster = Cluster::start(Arm::Memory, 1);
+        let router = router(&cluster).await;
+        cluster.memory(0).set_delay(ms(1));
+        let mut rivals = JoinSet::new();
+        for router in [(); 3].map(|()| router.clone()) {
+            rivals.spawn(async move {
+                loop {
+                    let _held = kind.rival().call(&router, Duration::MAX).await.unwrap();
+                    sleep(ms(5)).await;
+                }
+            });
+        }
+        sleep(ms(50)).await;
+        let mut call = kind.call(&router, wait);
+        let mut polls = 1;
+        while (&mut call).now_or_never().map(Result::unwrap).is_none() {
+            assert!(polls < 10, "{kind:?} starves with a body of {body} ms");
+            polls += 1;
+            sleep(ms(body)).await;
+        }
+    }
+}
+
+/// Tokio takes a task that another thread has woken once in 31 polls, so each wake-up needs 0.15 s here.
+#[tokio::test]
+async fn tasks_on_a_busy_runtime_keep_their_turns() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let router = cluster.router(1).await;
+    let mut calls = JoinSet::new();
+    for router in [(); 8].map(|()| router.clone()) {
+        calls.spawn(async move { router.with(KEY, async |_| ()).await.is_ok() });
+    }
+    tokio::spawn(std::future::poll_fn(|context| {
+        std::thread::sleep(ms(5));
+        context.waker().wake_by_ref();
+        Poll::<()>::Pending
+    }));
+    assert_eq!(calls.join_all().await, [true; 8]);
+    assert!(router.stats().attempts <= 16, "{:?}", router.stats());
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_task_that_has_set_its_call_aside_delays_others_for_a_second() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let (router, other) = (router(&cluster).await, router(&cluster).await);
+    for holder in [&router, &other] {
+        let held = holder.acquire(KEY).await.unwrap();
+        let mut call = router.acquire(KEY).into_future();
+        let task = tokio::spawn(async move {
+            assert!(tokio::time::timeout(ms(50), &mut call).await.is_err());
+            sleep(ms(5_000)).await;
+            call.await.is_ok()
+        });
+        sleep(ms(100)).await;
+        drop(held);
+        drop(router.acquire(KEY).wait(ms(1_200)).await.unwrap());
+        assert!(task.await.unwrap());
+    }
 }
