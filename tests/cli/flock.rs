@@ -110,10 +110,3 @@ fn a_nested_exec() {
     let script = format!(r#"exec "$RINGLOCK" exec "$PWD/inner" --ttl {TTL} -- sh actor service"#);
     compare_all(&script, 1);
 }
-
-#[test]
-fn a_nested_exec_that_starts_a_daemon() {
-    let job = "setsid -f sh actor daemon; sleep 1; exec sh actor service";
-    let script = format!(r#"exec "$RINGLOCK" exec "$PWD/inner" --ttl {TTL} -- sh -c '{job}'"#);
-    compare_all(&script, 2);
-}

@@ -345,7 +345,7 @@ fn a_daemon_that_is_started_after_a_signal_survives_and_no_helper_does() {
         "setsid -f sh -c \"echo \\$\\$ >{0}; exec sleep 60\" >/dev/null 2>&1; until [ -s {0} ]; do sleep 0.05; done",
         file.display()
     );
-    let script = format!("trap '{daemon}; exit 0' INT; echo ready; {WAIT}");
+    let script = format!("trap '{daemon}; sleep 1; exit 0' INT; echo ready; {WAIT}");
     let job = Job::start(&testbed, &["k", "--ttl", "20s"], &script);
     let helpers = children(Pid::from_child(&job.child));
     job.signal(Signal::INT);

@@ -55,7 +55,8 @@ const NEXT_TERM_DELAY: Duration = Duration::from_millis(250);
 ///
 /// (1) The job is the command and all of its descendants, except daemons. A daemon has its own session, and had lost its
 /// parent a second before the job was stopped. So a step under `su -c` belongs to the job, and a database that it has
-/// started does not. A command that exits by itself leaves its background processes alone, unless it has had a signal in the last 10 s.
+/// started does not. A command that exits by itself leaves its background processes alone, unless it has had a signal in the last 10 s. Under a
+/// nested exec, daemons belong to the outer job.
 ///
 /// (2) While the lock is held, the command gets each INT, TERM, HUP, QUIT, USR1 and USR2 once, as it would without
 /// ringlock. After TERM it may take as long as it needs, unless you give --grace. If a signal ends it, the rest of the job

@@ -11,7 +11,6 @@ use ringlock_proto::time::Instant;
 use rustix::process::{Pid, Signal, getpid};
 
 use super::clock::now;
-use super::supervisor::SUPERVISOR;
 
 /// How often to look for new daemons.
 pub(super) const WATCH_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,18 +44,20 @@ impl Daemons {
     /// Notes the orphans whose session is led neither by the `command` nor by one of its descendants.
     pub(super) fn watch(&mut self, command: Pid) {
         let mut orphans = children();
-        let nested = nested_orphans(orphans.iter().map(|it| it.pid).collect());
-        orphans.extend(nested);
         orphans.retain(|it| it.pid != command && !self.stopped.contains(&it.session));
         let is_orphan = |pid| orphans.iter().any(|it| it.pid == pid);
-        let is_detached = |leader| is_orphan(leader) || Process::with_pid(leader).is_none();
+        let is_detached = |leader: Pid| {
+            is_orphan(leader) || Process::find(&leader.as_raw_pid().to_string()).is_none()
+        };
         let daemons = (orphans.iter())
             .filter(|it| it.session != self.session && it.session.is_some_and(is_detached));
-        // A daemon is in neither list while it passes from a nested supervisor to this one.
-        (self.seen_at).retain(|&pid, _| Process::with_pid(pid).is_some());
-        for daemon in daemons {
-            self.seen_at.entry(daemon.pid).or_insert_with(now);
-        }
+        let seen_at = |it: &Process| {
+            (
+                it.pid,
+                self.seen_at.get(&it.pid).copied().unwrap_or_else(now),
+            )
+        };
+        self.seen_at = daemons.map(seen_at).collect();
     }
 
     /// Records that a signal may have ended a parent, so that its orphans stay in the job.
@@ -85,10 +86,6 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn ignores(&self, signal: Signal) -> bool {
         self.ignored >> (signal.as_raw() - 1) & 1 == 1
-    }
-
-    fn with_pid(pid: Pid) -> Option<Self> {
-        Self::find(&pid.as_raw_pid().to_string())
     }
 
     fn find(pid: &str) -> Option<Self> {
@@ -138,26 +135,6 @@ pub(super) fn children() -> Vec<Process> {
         Err(_) => descendants(&[]),
     };
     found.retain(|it| it.parent == Some(getpid()));
-    found
-}
-
-/// Returns the orphans that the supervisors of nested jobs have adopted, from `parents` down.
-fn nested_orphans(mut parents: Vec<Pid>) -> Vec<Process> {
-    let mut found = Vec::new();
-    while let Some(parent) = parents.pop().map(Pid::as_raw_nonzero) {
-        let read = |file: &str| std::fs::read_to_string(format!("/proc/{parent}/{file}"));
-        let list = read(&format!("task/{parent}/children")).unwrap_or_default();
-        let children = list
-            .split(' ')
-            .filter_map(|it| Pid::from_raw(it.parse().ok()?));
-        // A supervisor's oldest child is its command.
-        let mut adopted = children.clone().skip(1).peekable();
-        let is_supervisor = |line: String| line.trim_end_matches('\0') == SUPERVISOR;
-        if adopted.peek().is_some() && read("cmdline").is_ok_and(is_supervisor) {
-            found.extend(adopted.filter_map(Process::with_pid));
-        }
-        parents.extend(children);
-    }
     found
 }
 

@@ -159,12 +159,7 @@ impl SupervisedCommand {
             if !(is_killed || is_recent || self.is_stopped) {
                 return;
             }
-            if is_killed {
-                self.daemons.begin_stop();
-            } else {
-                // The command has handled the signal, perhaps by starting a service.
-                self.daemons.watch(self.pid);
-            }
+            self.daemons.begin_stop();
             self.end_rest(self.reached.filter(|_| is_recent));
         }
         let (mut is_alone, mut give_up_at) = (false, Instant::MAX);
@@ -255,8 +250,10 @@ impl SupervisedCommand {
             return;
         };
         self.signaled_at = Some(now());
-        self.is_stopped |= asks_to_stop(signal);
-        self.daemons.begin_stop();
+        if asks_to_stop(signal) {
+            self.is_stopped = true;
+            self.daemons.begin_stop();
+        }
         if let (Signal::TERM, Some(grace)) = (signal, self.grace) {
             self.kill_at.get_or_insert(now() + grace);
         }
