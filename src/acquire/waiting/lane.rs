@@ -126,16 +126,13 @@ pub(in crate::acquire) struct Member<D> {
 }
 
 impl<D: Demand> Member<D> {
-    /// Returns how long a grant awaits this caller, and whether punctual callers cut that short.
-    fn allowance(&self) -> (Duration, bool) {
-        if self.is_batched() {
-            (self.collection_time, false)
-        } else if self.mailbox.is_task() {
-            let time = TASK_COLLECTION_TIME.min(self.call().limits.ttl.get());
-            (self.collection_time.max(time), false)
-        } else {
-            (self.collection_time, self.may_be_passed)
+    /// Returns how long a grant awaits this caller.
+    fn allowance(&self) -> Duration {
+        if self.is_batched() || !self.mailbox.is_task() {
+            return self.collection_time;
         }
+        let half_ttl = self.call().limits.ttl.get() / 2;
+        self.collection_time.max(TASK_COLLECTION_TIME.min(half_ttl))
     }
 }
 
@@ -166,7 +163,7 @@ impl<D: Demand> Waiting<D> {
     /// Returns true if the caller has ignored a roll call.
     pub(super) fn is_absent(&self, now: Instant) -> bool {
         let unread_for = self.member.mailbox.unread_for(now);
-        !unread_for.is_zero() && unread_for >= self.member.allowance().0 / 2
+        !unread_for.is_zero() && unread_for >= self.member.allowance() / 2
     }
 }
 
@@ -181,6 +178,7 @@ pub(super) struct Uncollected<G> {
     /// When to look at it next, and whether a roll call was made at the last look.
     due: Instant,
     has_called: bool,
+    is_task: bool,
     may_be_passed: bool,
     /// How much longer than that it may await its caller.
     rest: Duration,
@@ -215,13 +213,15 @@ impl<D: Demand> State<D> {
 
     /// Leaves something for a waiting caller to collect.
     fn serve(&mut self, id: CallerId, served: Served<D::Grant>, now: Instant) {
-        let (time, may_be_passed) = self.waiting[&id].member.allowance();
+        let member = &self.waiting[&id].member;
+        let (time, is_task) = (member.allowance(), member.mailbox.is_task());
         let step = TIDY_INTERVAL.min(time / 2);
         let uncollected = Uncollected {
             served,
             due: now + step,
             has_called: false,
-            may_be_passed,
+            is_task,
+            may_be_passed: member.may_be_passed && !is_task && !member.is_batched(),
             rest: time - step,
         };
         self.tidy_at = self.tidy_at.min(uncollected.due);
@@ -237,12 +237,15 @@ impl<D: Demand> State<D> {
             it.due <= now
                 && (it.rest.is_zero() || it.has_called && it.may_be_passed && is_any_polled())
         });
-        let missed = Vec::from_iter(missed.map(|(_, it)| it.served));
+        let missed = Vec::from_iter(missed.map(|(_, it)| it));
+        // Its runtime may be blocked. The other tasks then come again when they run.
+        let is_task_late = missed.iter().any(|it| it.is_task);
         while let Some((&id, first)) = self.waiting.first_key_value()
             && !missed.is_empty()
             && !is_batched
             && self.served != Some(id)
-            && first.member.mailbox.unread_for(now) >= TIDY_INTERVAL
+            && let mailbox = &first.member.mailbox
+            && (mailbox.unread_for(now) >= TIDY_INTERVAL || is_task_late && mailbox.is_task())
         {
             self.finish(id, Ok(()));
         }
@@ -260,7 +263,7 @@ impl<D: Demand> State<D> {
             let step = TIDY_INTERVAL.min(late.rest);
             (late.due, late.has_called, late.rest) = (now + step, calls, late.rest - step);
         }
-        missed
+        missed.into_iter().map(|it| it.served).collect()
     }
 
     /// Records that the present callers have waited for a holder of this process.
@@ -511,7 +514,7 @@ impl<D: Demand> Successor<Lease> for Lane<D> {
         state.prune(now);
         match state.waiting.first_key_value() {
             Some((&id, first)) if first.can_use(&ticket) => {
-                state.callers_turn = (Some(ticket.number()), now + first.member.allowance().0);
+                state.callers_turn = (Some(ticket.number()), now + first.member.allowance());
                 state.serve(id, Served::Turn(ticket), now);
                 let sooner = (state.tidy_at < tidy_at).then_some(state.tidy_at);
                 drop(state);

@@ -320,20 +320,22 @@ async fn tasks_on_a_busy_runtime_keep_their_turns() {
 
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
-async fn a_task_that_has_set_its_call_aside_delays_others_for_a_second() {
+async fn tasks_that_have_set_their_calls_aside_delay_others_for_one_second_in_all() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let (router, other) = (router(&cluster).await, router(&cluster).await);
     for holder in [&router, &other] {
         let held = holder.acquire(KEY).await.unwrap();
-        let mut call = router.acquire(KEY).into_future();
-        let task = tokio::spawn(async move {
-            assert!(tokio::time::timeout(ms(50), &mut call).await.is_err());
-            sleep(ms(5_000)).await;
-            call.await.is_ok()
-        });
+        let mut tasks = JoinSet::new();
+        for mut call in [(); 10].map(|()| router.acquire(KEY).into_future()) {
+            tasks.spawn(async move {
+                assert!(tokio::time::timeout(ms(50), &mut call).await.is_err());
+                sleep(ms(5_000)).await;
+                call.await.is_ok()
+            });
+        }
         sleep(ms(100)).await;
         drop(held);
         drop(router.acquire(KEY).wait(ms(1_200)).await.unwrap());
-        assert!(task.await.unwrap());
+        assert_eq!(tasks.join_all().await, [true; 10]);
     }
 }
