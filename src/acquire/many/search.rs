@@ -153,7 +153,19 @@ impl<'a> Search<'a> {
             },
         )
         .await;
+        self.skip_ended();
         Ok(())
+    }
+
+    /// Skips the leases that have ended before their caller could get them, so that further keys take their places.
+    fn skip_ended(&mut self) {
+        let now = clock::now();
+        let has_ended = |guard: &mut Guard| guard.lease().check_unused(now).is_some();
+        for guard in self.guards.extract_if(.., has_ended) {
+            let (key, ttl) = (guard.key().clone(), guard.lease().ttl.get());
+            self.skipped
+                .push((key.clone(), Error::TooSlow { key, ttl }));
+        }
     }
 
     /// Inspects up to `count` open keys, and returns how many are free. Those stay at the front.
@@ -221,15 +233,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Skips the leases that have ended before their caller could get them.
     fn finish(mut self) -> Found {
-        let now = clock::now();
-        let has_ended = |guard: &mut Guard| guard.lease().check_unused(now).is_some();
-        for guard in self.guards.extract_if(.., has_ended) {
-            let (key, ttl) = (guard.key().clone(), guard.lease().ttl.get());
-            self.skipped
-                .push((key.clone(), Error::TooSlow { key, ttl }));
-        }
         self.guards.sort_unstable_by(|a, b| a.key().cmp(b.key()));
         self.skipped.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         (self.guards, self.skipped)

@@ -71,6 +71,20 @@ async fn one_free_key_among_a_thousand_takes_five_round_trips() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
+async fn a_lease_that_expires_during_the_search_is_replaced() {
+    let cluster = Cluster::start(Arm::Memory, 1);
+    let (router, other) = (cluster.router(1).await, cluster.router(1).await);
+    let list = names(1_000);
+    let _theirs = other.acquire_all(&list[1..997]).await.unwrap();
+    cluster.memory(0).set_delay(ms(30));
+    let call = router.try_acquire_some(&list).ttl(ms(110));
+    let set = call.limit(2).await.unwrap();
+    assert_eq!(keys(&set), list[997..999]);
+    assert!(matches!(set.skipped()[0].1, Error::TooSlow { .. }));
+}
+
 /// There are exactly as many free keys as the callers need, so one that took more would leave another without.
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_that_race_for_a_list_all_get_work() {
