@@ -79,8 +79,10 @@ impl Lease {
             // I3: if the lease were reused, a late reply could release an entry of the next caller.
             retained.end();
         }
+        // An extend that is sent long after `max_hold` would only keep the key from others.
+        let useful_until = (self.read(LeaseState::valid_until)).max(t0 + at.node_timeout(self.ttl));
         let limit = TimeLimit {
-            until: Some(params.valid_until),
+            until: Some(params.valid_until.min(useful_until)),
             is_patient: true,
         };
         let extend = Operation::start(Running::Extend(Extend::new(params)), self, at, limit);
