@@ -208,7 +208,7 @@ pub(crate) fn single_faults(settings: &Settings, members: &[String]) -> Vec<Plan
             // The checker allows the routers 3 s to reconnect.
             at: Duration::from_secs(4),
             fault: fault(kind, node, &settings.layout(), &mut random),
-            span: Duration::from_secs(6),
+            span: Duration::from_secs(10),
             chance: random.random(),
             is_majority_fault: false,
         }
