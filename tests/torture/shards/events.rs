@@ -80,10 +80,11 @@ impl Round {
         let epoch = self.view().id().epoch;
         self.set(Fault::BadLink, 0, true);
         let (since, time) = (Instant::now(), if has_jobs { 10 * TTL } else { 4 * TTL });
-        // K7: a service vouches for the node after the second rollback. Jobs only wait `view_lease` after each.
-        let rollbacks = if has_jobs { 10 } else { 2 };
         self.wait_for_view("the link has been broken for a while", |view| {
             assert!(view.out().is_empty(), "a healthy node went out");
+            // K7: a service vouches for the node after the second rollback. Jobs only wait `view_lease` after each.
+            let of_jobs = 1 + since.elapsed().div_duration_f64(TTL) as u32;
+            let rollbacks = if has_jobs { of_jobs.min(10) } else { 2 };
             let used = view.id().epoch - epoch;
             assert!(used <= 2 * rollbacks, "too many rollbacks");
             used > 0 && view.next().is_none() && since.elapsed() > time
