@@ -11,6 +11,9 @@ pub(crate) const MAX_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for a new connection, in step timeouts.
 pub(crate) const HANDSHAKE_STEPS: u32 = 3;
 
+/// The round trips of a handshake with a Sentinel lookup, TLS and a login.
+pub(crate) const HANDSHAKE_ROUND_TRIPS: u32 = 10;
+
 /// Returns how long a node may take to answer a membership request. That needs up to two round trips,
 /// and a connect about ten.
 #[cfg(feature = "redis")]

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use ringlock::{Init, Router};
+use ringlock::{Acquire, Guard, Init, Router};
 use ringlock_test_support::fake::{Answers, FakeServer};
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{
-    Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, is_waiting, until_ok,
+    Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, is_waiting, ms, until_ok,
 };
 use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
@@ -53,6 +53,59 @@ async fn waits_for_slow_replies(replicas: usize) {
 #[tokio::test]
 async fn only_a_call_that_may_not_wait_gives_up_on_a_slow_reply() {
     tokio::join!(waits_for_slow_replies(1), waits_for_slow_replies(3));
+}
+
+/// A new connection to a server that stays slow would not be ready before the lease ends (C7).
+#[tokio::test]
+async fn a_renewal_outlasts_the_first_long_stall_of_a_fast_server() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let guard = cluster.router(1).await.acquire(KEY).await.unwrap();
+    servers(&cluster).for_each(RedisServer::freeze);
+    let (extended, ()) = tokio::join!(guard.extend(), async {
+        sleep(ms(4_000)).await;
+        servers(&cluster).for_each(RedisServer::thaw);
+    });
+    extended.unwrap();
+}
+
+/// Runs `test` on a lease whose connection dies silently, `age` after an extend. A new connection would work.
+///
+/// A handshake and a renewal take three round trips here, and about three times as many with Sentinel and TLS.
+/// The new connection is that much slower to make up for it.
+async fn with_a_dead_connection(
+    round_trip: Duration,
+    settings: fn(Acquire) -> Acquire,
+    age: Duration,
+    test: impl AsyncFnOnce(Guard),
+) {
+    let server = RedisServer::start();
+    let proxy = Proxy::start(server.socket(), round_trip);
+    let builder = Router::builder().init(Init::Now).node("a", proxy.url());
+    let router = builder.connect().await.unwrap();
+    let guard = settings(router.acquire(KEY)).await.unwrap();
+    guard.extend().await.unwrap();
+    sleep(age - round_trip).await;
+    proxy.set(Mode::HalfOpen);
+    // This timeout shows that the proxy has stopped forwarding.
+    assert!(router.try_acquire("other").await.is_err());
+    proxy.set(Mode::SlowReplies(3 * round_trip));
+    test(guard).await;
+}
+
+#[tokio::test]
+async fn a_lease_outlasts_a_connection_that_dies_just_before_its_renewal() {
+    let test = async |guard: Guard| {
+        assert!(guard.renewals().next().await.is_some(), "it was lost");
+    };
+    let at_distance = |round_trip| with_a_dead_connection(round_trip, |call| call, ms(2_800), test);
+    tokio::join!(at_distance(Duration::ZERO), at_distance(ms(250)));
+}
+
+/// The lease has too little time left to wait as long as for a stalled server.
+#[tokio::test]
+async fn a_late_extend_leaves_time_to_replace_a_dead_connection() {
+    let test = async |guard: Guard| until_ok(TEST_TIMEOUT, || guard.extend()).await;
+    with_a_dead_connection(Duration::ZERO, |call| call.ttl(ms(10_000)), ms(5_000), test).await;
 }
 
 /// The attempt has entries that a rival may need, and its next one can do better.

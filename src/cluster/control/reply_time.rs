@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::config::timeouts::HANDSHAKE_ROUND_TRIPS;
 use crate::proto::node::message::Answer;
-
-/// The round trips of a handshake with a Sentinel lookup, TLS and a login.
-const HANDSHAKE_ROUND_TRIPS: u32 = 10;
 
 /// The expected duration of a node's next control request. Clones share the estimate.
 #[derive(Clone, Debug, Default)]

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
+use crate::config::timeouts::HANDSHAKE_ROUND_TRIPS;
 use crate::proto::time::Instant;
 
 /// A connection that owes a reply and completes none for this long is closed.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Replaces [`SILENCE_TIMEOUT`] for a slow server, whose handshake would take longer than the reply that it owes.
+/// Replaces [`SILENCE_TIMEOUT`] for a server that may be slow. Its handshake would take longer than the reply that it owes.
 const SLOW_SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The least time that a lease needs after the end of a dead connection, for a new one and a renewal.
+const MIN_RECONNECT_TIME: Duration = Duration::from_secs(1);
 
 /// The shortest lease that still has time for a new connection after [`SLOW_SILENCE_TIMEOUT`].
 const MIN_SLOW_TTL: Duration = Duration::from_secs(9);
@@ -47,9 +51,15 @@ impl Silence {
         (self.for_requests, self.for_connection) = (now, now);
     }
 
-    /// Leaves a lease of `ttl`, whose renewal is unanswered, its time for a new connection.
-    pub(crate) fn spare(&mut self, ttl: Duration) {
-        if ttl < MIN_SLOW_TTL {
+    /// Fits the timeout to the leases whose renewals are unanswered, given their shortest `ttl` and their earliest `end`.
+    ///
+    /// A stalled server looks like a dead connection. Leases that have the time wait as for a slow server, because
+    /// they then survive either. They need more of it if the server is a long `round_trip` away.
+    pub(crate) fn fit_to_leases(&mut self, ttl: Duration, end: Instant, round_trip: Duration) {
+        let reconnect_time = MIN_RECONNECT_TIME.max(round_trip * (HANDSHAKE_ROUND_TRIPS + 1));
+        if self.for_connection + SLOW_SILENCE_TIMEOUT + reconnect_time <= end {
+            self.slow_until = Instant::MAX;
+        } else if ttl < MIN_SLOW_TTL {
             self.slow_until = Instant::default();
         }
     }
@@ -94,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_server_that_was_slow_lately_gets_more_time() {
+    fn a_server_that_was_slow_lately_gets_more_time() {
         let at = |millis| Instant::default() + Duration::from_millis(millis);
         let mut silence = Silence::since(at(0));
         for (asked, answered, closed) in [
@@ -108,7 +118,23 @@ mod tests {
         }
         silence.end(at(50_000), at(51_000));
         for (ttl, closed) in [(10, 56_000), (6, 54_000)] {
-            silence.spare(Duration::from_secs(ttl));
+            silence.fit_to_leases(Duration::from_secs(ttl), at(55_000), Duration::ZERO);
+            assert_eq!(silence.closes_at(), at(closed));
+        }
+    }
+
+    #[test]
+    fn leases_wait_longer_for_a_fast_server_if_they_have_the_time() {
+        let at = |millis| Instant::default() + Duration::from_millis(millis);
+        for (round_trip, end, closed) in [
+            (0, 6_999, 4_000),
+            (0, 7_000, 6_000),
+            (200, 8_199, 4_000),
+            (200, 8_200, 6_000),
+        ] {
+            let round_trip = Duration::from_millis(round_trip);
+            let mut silence = Silence::since(at(1_000));
+            silence.fit_to_leases(Duration::from_secs(10), at(end), round_trip);
             assert_eq!(silence.closes_at(), at(closed));
         }
     }

@@ -150,7 +150,7 @@ impl Window {
 
     /// Returns how long batches have lately queued inside the server, up to the bound.
     pub(crate) fn queueing(&self) -> Duration {
-        let unloaded = self.min_rtt.unwrap_or_default() + JITTER_MARGIN;
+        let unloaded = self.min_rtt() + JITTER_MARGIN;
         let queueing = self.server_latency.saturating_sub(unloaded);
         queueing.min(self.max_queueing)
     }
@@ -158,6 +158,11 @@ impl Window {
     /// Returns how long a batch may queue inside the server.
     pub(crate) fn max_queueing(&self) -> Duration {
         self.max_queueing
+    }
+
+    /// Returns the shortest round trip so far, which is zero before the first reply.
+    pub(crate) fn min_rtt(&self) -> Duration {
+        self.min_rtt.unwrap_or_default()
     }
 
     /// Returns the round-trip time if the server is distant.

@@ -276,10 +276,13 @@ impl<'a> ConnectionReader<'a> {
         self.silence.discount_until(asked_at);
         let mut silence = self.silence.after(self.pipeline.queueing());
         if now >= self.silence.heard_at() + SILENCE_TIMEOUT / 2 {
-            for pending in self.in_flight.iter().flat_map(|it| &it.requests) {
-                if let Request::Extend { ttl, .. } = pending.request {
-                    silence.spare(ttl.get());
-                }
+            let requests = self.in_flight.iter().flat_map(|it| &it.requests);
+            let leases = requests.filter_map(|pending| match pending.request {
+                Request::Extend { ttl, .. } => Some((ttl.get(), pending.latest())),
+                _ => None,
+            });
+            if let Some((ttl, end)) = leases.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))) {
+                silence.fit_to_leases(ttl, end, self.pipeline.min_rtt());
             }
         }
         self.pipeline.expire(now, silence.heard_at());

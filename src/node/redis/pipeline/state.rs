@@ -488,6 +488,13 @@ impl Pipeline {
         writer.map_or(Duration::ZERO, |it| it.window.queueing())
     }
 
+    /// See [`Window::min_rtt`](super::congestion::Window::min_rtt).
+    pub(crate) fn min_rtt(&self) -> Duration {
+        let mut state = self.state.lock();
+        let writer = state.open_writer();
+        writer.map_or(Duration::ZERO, |it| it.window.min_rtt())
+    }
+
     /// Fails the queued requests that have timed out. The server last replied at `heard_at`.
     pub(crate) fn expire(&self, now: Instant, heard_at: Instant) {
         let mut state = self.state.lock();
