@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 stages=(
   minimum-rust oldest-dependencies newest-dependencies features fuzz-targets metrics-version
   coexistence platforms installs
-  repetitions least-privilege documents object-store default-times healthy-pairs rolling-restarts health pipeline
+  default-features repetitions least-privilege documents object-store default-times healthy-pairs rolling-restarts health pipeline
   benches data-loss instructions lone simulation recovery torture slewed-clocks deployments tla model
 )
 
@@ -66,6 +66,9 @@ stage_coexistence() { scripts/coexistence.sh run; }
 stage_platforms() { each scripts/platforms.sh -- cli macos wine; }
 
 stage_installs() { scripts/installs.sh; }
+
+# scripts/check.sh runs the tests only with all features, of which `test-util` changes how in-memory nodes run.
+stage_default-features() { cargo test --no-fail-fast; }
 
 stage_repetitions() {
   export RINGLOCK_EXTENT=whole

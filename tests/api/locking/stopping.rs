@@ -109,6 +109,7 @@ fn reason<T: std::fmt::Debug>(result: Result<T, Error>) -> Loss {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn work_stops_before_the_next_grant_however_long_an_outage_lasts() {
     // The node returns while the work is stopping, as its entry expires, and long afterward.
     for (kind, outage) in KINDS
@@ -146,6 +147,7 @@ async fn work_stops_before_the_next_grant_however_long_an_outage_lasts() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn the_time_to_stop_ends_with_the_last_extend_and_within_max_ttl() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;
@@ -184,6 +186,7 @@ async fn every_kind_of_work_that_hangs_is_dropped_on_a_real_server() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn work_gets_a_twentieth_of_the_ttl_and_its_grace_and_then_frees_the_key() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let (holder, rival) = (cluster.router(1).await, cluster.router(1).await);
@@ -206,6 +209,7 @@ async fn work_gets_a_twentieth_of_the_ttl_and_its_grace_and_then_frees_the_key()
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn work_can_clean_up_after_a_loss_and_only_with_runs_to_its_end() {
     let router = Router::in_memory(1).await.unwrap();
     let call = || router.acquire(KEY).max_hold(TTL);
@@ -246,6 +250,7 @@ async fn work_is_not_polled_after_a_pause_that_outlasted_its_time_to_stop() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_guard_is_renewed_for_as_long_as_it_exists_unless_it_names_a_ttl() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.builder().permits("api", 1).connect().await.unwrap();
@@ -275,6 +280,7 @@ async fn a_guard_is_renewed_for_as_long_as_it_exists_unless_it_names_a_ttl() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_reader_joins_a_renewed_lease_only_in_its_first_quarter() {
     let cluster = Cluster::start(Arm::Memory, 1);
     let router = cluster.router(1).await;
@@ -317,6 +323,7 @@ async fn a_lost_key_stays_locked_until_its_guard_is_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(not(feature = "test-util"), ignore = "needs the feature test-util")]
 async fn a_shutdown_stops_a_scope_and_releases_its_key_before_it_returns() {
     for kind in KINDS {
         let cluster = Cluster::start(Arm::Memory, 1);

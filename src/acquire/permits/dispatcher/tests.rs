@@ -67,6 +67,8 @@ fn smaller_calls_do_not_join_the_retry_of_a_larger_one() {
 async fn semaphore(node: &MemoryNode) -> Permits {
     let builder = Router::builder().memory_node(node.clone());
     builder
+        // So that a yield lets the dispatcher run.
+        .on_current_runtime()
         .permits("s", 2)
         .connect()
         .await
