@@ -45,6 +45,9 @@ struct Budget {
     replicas: usize,
     tasks: usize,
     allocations: f64,
+    /// What the checks that fall due by the clock may allocate besides, in each second. Otherwise a lone task's count
+    /// would measure the speed of the machine.
+    allocations_per_second: f64,
     bytes: f64,
 }
 
@@ -54,7 +57,8 @@ const BUDGETS: [Budget; 4] = [
         nodes: 1,
         replicas: 1,
         tasks: 1,
-        allocations: 2.7,
+        allocations: 2.2,
+        allocations_per_second: 500.0,
         bytes: 1_200.0,
     },
     Budget {
@@ -62,6 +66,7 @@ const BUDGETS: [Budget; 4] = [
         replicas: 1,
         tasks: 16,
         allocations: 3.0,
+        allocations_per_second: 0.0,
         bytes: 1_200.0,
     },
     Budget {
@@ -69,6 +74,7 @@ const BUDGETS: [Budget; 4] = [
         replicas: 1,
         tasks: 256,
         allocations: 2.5,
+        allocations_per_second: 0.0,
         bytes: 1_300.0,
     },
     Budget {
@@ -76,6 +82,7 @@ const BUDGETS: [Budget; 4] = [
         replicas: 5,
         tasks: 256,
         allocations: 6.4,
+        allocations_per_second: 0.0,
         bytes: 2_900.0,
     },
 ];
@@ -190,9 +197,14 @@ async fn at_rest() -> (usize, usize) {
     for key in 0..COUNTED_AT_REST {
         guards.push(hold(&router, &format!("lock:{key:08}")).await);
     }
-    // The newest timers take more room, until the scheduler collects them.
-    tokio::time::sleep(COLLECTION_TIMEOUT).await;
-    let lease = each(&region) + size_of::<ringlock::Guard>();
+    // The leases rest once the scheduler has collected their timers, and until the first renewal.
+    // Neither sends an event.
+    let (limit, mut at_rest) = (Instant::now() + COLLECTION_TIMEOUT, usize::MAX);
+    while Instant::now() < limit {
+        tokio::time::sleep(COLLECTION_TIMEOUT / 100).await;
+        at_rest = at_rest.min(each(&region));
+    }
+    let lease = at_rest + size_of::<ringlock::Guard>();
     let mut waiters = Vec::with_capacity(COUNTED_AT_REST);
     let mut context = Context::from_waker(Waker::noop());
     let region = Region::new(ALLOCATOR);
@@ -300,7 +312,7 @@ fn each(region: &Region<'_, System>) -> usize {
 }
 
 /// Allocations of a pair whose lease stays with the process, on average, and the attempts
-/// of all pairs.
+/// of all pairs. The first is the median of five rounds, because the router's threads may allocate during one.
 async fn retained() -> (f64, u64) {
     let retain = Duration::from_secs(15);
     let (_servers, router) = cost::start_retaining(1, 1, retain).await.unwrap();
@@ -308,12 +320,17 @@ async fn retained() -> (f64, u64) {
         cost::pairs(&router, 1, 1).await.unwrap();
     }
     let before = router.stats().attempts;
-    let region = Region::new(ALLOCATOR);
-    for _ in 0..COUNTED / 2 {
-        drop(router.acquire("cost:00000000").await.unwrap());
+    let mut rounds = [0; 5];
+    for allocations in &mut rounds {
+        let region = Region::new(ALLOCATOR);
+        for _ in 0..COUNTED / 2 {
+            drop(router.acquire("cost:00000000").await.unwrap());
+        }
+        let change = region.change();
+        *allocations = change.allocations + change.reallocations;
     }
-    let change = region.change();
-    let allocations = (change.allocations + change.reallocations) as f64;
+    rounds.sort_unstable();
+    let allocations = rounds[rounds.len() / 2] as f64;
     let attempts = router.stats().attempts - before;
     (allocations / (COUNTED / 2) as f64, attempts)
 }
@@ -324,10 +341,11 @@ async fn measure(budget: &Budget) -> (f64, f64) {
     let (_servers, router) = started.unwrap();
     cost::pairs(&router, budget.tasks, WARM_UP).await.unwrap();
     let counted = COUNTED.max(MIN_COUNTED_IN_ALL / budget.tasks);
-    let region = Region::new(ALLOCATOR);
+    let (region, start) = (Region::new(ALLOCATOR), Instant::now());
     cost::pairs(&router, budget.tasks, counted).await.unwrap();
     let change = region.change();
+    let by_clock = budget.allocations_per_second * start.elapsed().as_secs_f64();
     let all = (budget.tasks * counted) as f64;
-    let allocations = (change.allocations + change.reallocations) as f64 / all;
+    let allocations = ((change.allocations + change.reallocations) as f64 - by_clock) / all;
     (allocations, change.bytes_allocated as f64 / all)
 }
