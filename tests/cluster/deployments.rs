@@ -11,7 +11,8 @@ use ringlock_proto::time::with_drift_margin;
 use ringlock_test_support::proxy::{Mode, Proxy, Target};
 use ringlock_test_support::shim::{self, Shim};
 use ringlock_test_support::{
-    KEY, RENEWED_TTL, RedisServer, eventually, hours_above, is_fence_of, ms, name, wait_until,
+    KEY, MARGIN, RENEWED_TTL, RedisServer, eventually, hours_above, is_fence_of, ms, name,
+    wait_until,
 };
 
 use crate::rebalancing::{apply, key_of};
@@ -316,7 +317,8 @@ async fn a_router_with_the_default_key_prefix_adopts_the_clusters() {
         .unwrap();
     for router in [by_urls(&urls), builder(&urls)] {
         let router = router.connect().await.unwrap();
-        assert!(router.try_acquire(KEY).await.unwrap_err().is_contention());
+        let error = router.acquire(KEY).wait(MARGIN).await.unwrap_err();
+        assert!(error.is_contention(), "{error}");
     }
 }
 

@@ -163,6 +163,12 @@ async fn a_replica_that_reattaches_after_a_long_silence_counts_as_a_data_loss() 
     let router = pair.connect("").await;
     let before = granted(&router, KEY).await.fence();
     pair.lose_replica().await;
+    // The last proof can outlast the link by a moment (D14), and would allow the next grant.
+    until_ok(TIMEOUT, async || match router.try_acquire(KEY).await {
+        Err(Error::Unconfirmed { .. }) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
     pair.reattach_replica();
     assert!(granted(&router, KEY).await.fence() > before);
     assert!(!is_fence_of(&router.view(), before));

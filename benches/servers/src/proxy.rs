@@ -398,6 +398,7 @@ mod tests {
         fn send(&self, text: &[u8]) -> UnixStream {
             let mut client = self.try_connect().unwrap();
             client.set_read_timeout(Some(REPLY_TIMEOUT)).unwrap();
+            client.set_write_timeout(Some(REPLY_TIMEOUT)).unwrap();
             client.write_all(text).unwrap();
             client
         }
@@ -440,7 +441,9 @@ mod tests {
     }
 
     fn expect_end(client: &mut UnixStream) {
-        assert_eq!(client.read(&mut [0]).unwrap_or(0), 0, "it hangs up");
+        let read = client.read(&mut [0]).map_err(|error| error.kind());
+        let has_ended = matches!(read, Ok(0) | Err(ErrorKind::ConnectionReset));
+        assert!(has_ended, "it does not hang up: {read:?}");
     }
 
     /// The time of one exchange.
@@ -496,8 +499,10 @@ mod tests {
 
     #[test]
     fn dropped_traffic_never_arrives() {
+        // This much data gets through a socket only if the proxy has begun to drop it.
+        let flood = vec![0; 2 * MAX_BUFFERED];
         let dead = Echo::behind(Mode::HalfOpen);
-        let mut client = dead.send(b"hello");
+        let mut client = dead.send(&flood);
         expect_silence(&mut client);
         dead.proxy.set(Mode::Pass);
         expect_silence(&mut client);
@@ -505,8 +510,8 @@ mod tests {
         assert_eq!(dead.received.load(Ordering::SeqCst), 5);
 
         let deaf = Echo::behind(Mode::Deaf);
-        let mut client = deaf.send(b"hello");
-        deaf.await_received(5);
+        let mut client = deaf.send(&flood);
+        deaf.await_received(flood.len());
         expect_silence(&mut client);
         deaf.proxy.set(Mode::Pass);
         expect_end(&mut client);

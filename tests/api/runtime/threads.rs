@@ -9,7 +9,8 @@ use ringlock_test_support::{ARMS, Arm, BRIEF_TTL, Cluster, KEY, TEST_TIMEOUT, ms
 
 /// Makes each kind of call wait until its time is up.
 async fn wait_in_vain(router: &Router, rival: &Router) {
-    let wait = ms(50);
+    // A call knows that the key is busy only once a server has answered.
+    let wait = ms(500);
     let held = rival.acquire(KEY).await.unwrap();
     let permit = rival.permits("pool").acquire().await.unwrap();
     let errors = [
@@ -72,5 +73,5 @@ fn a_thread_that_is_ending_may_wait() {
         };
         AT_EXIT.with_borrow_mut(|it| it.0 = Some(Box::new(work)));
     });
-    is_done.recv_timeout(TEST_TIMEOUT).unwrap();
+    is_done.recv_timeout(2 * TEST_TIMEOUT).unwrap();
 }

@@ -130,6 +130,18 @@ async fn routers_that_never_wait_see_a_large_call_again() {
     .await;
 }
 
+/// Waits until `router`, which waits for [`KEY`], has learned that one process is ahead of it. Until then it
+/// competes (U1), and the other nodes of a quorum may report a release before the owner's answer arrives.
+async fn until_known_as_second(router: &Router) {
+    until_ok(TEST_TIMEOUT, async || {
+        // This call shares the waiter's place, and its error names the position.
+        let error = router.acquire(KEY).wait(ms(10)).await.unwrap_err();
+        let is_second = error.to_string().contains("behind 1 other process");
+        is_second.then_some(()).ok_or(error)
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_return_to_the_queue_that_newcomers_see() {
     for_each_outage(async |mut scene| {
@@ -161,8 +173,10 @@ async fn waiters_return_to_the_queue_that_newcomers_see() {
         for queue in &queues {
             scene.until_queued(&holder, queue, 1).await;
         }
-        let newcomer = wait(scene.router().await).id();
+        let router = scene.router().await;
+        let newcomer = wait(router.clone()).id();
         scene.until_queued(&holder, KEY, 2).await;
+        until_known_as_second(&router).await;
         drop((lock, permit));
         drop(large.await.unwrap().unwrap());
         let mut grants = Vec::new();

@@ -6,8 +6,8 @@ use std::os::unix::ffi::OsStrExt;
 use serde_json::Value;
 
 use crate::support::testbed::{Job, OTHER, TOKEN, TTL, Testbed, names, until};
-use ringlock_test_support::ms;
 use ringlock_test_support::proxy::Proxy;
+use ringlock_test_support::{MARGIN, TEST_TIMEOUT, ms, wait_until};
 
 fn fence_at_most(lock: &Value) -> Option<u64> {
     assert!(lock.get("fence_at_most").is_none(), "{lock}");
@@ -229,19 +229,33 @@ fn a_key_is_read_on_every_node_if_its_place_is_in_doubt() {
 #[test]
 fn a_key_is_lockable_once_a_connect_would_end_its_quarantine() {
     for nodes in [1, 3] {
-        let mut testbed = Testbed::short(nodes, nodes, 1);
+        let mut testbed = Testbed::with_times(nodes, nodes, 1, "");
         let key = testbed.key_of("a");
         testbed.servers[0].restart();
-        let exec = ["exec", "-n", &key, "--ttl", "1s", "--", "true"];
+        let exec = ["exec", "-n", &key, "--", "true"];
+        // Returns true if the other nodes time the wait too.
+        let age = |time| {
+            testbed.servers[0].age_quarantine(time);
+            (testbed.servers[1..].iter()).all(|it| it.age_timers(time) > 0)
+        };
         // This starts the quarantine. Without a majority, a connect would wait for its end.
         match nodes {
             1 => _ = testbed.interrupt(&["init"], "have expired"),
-            _ => assert_ne!(testbed.run(&exec).code, 0),
+            _ => until("the wait has begun", || {
+                assert_ne!(testbed.run(&exec).code, 0);
+                age(ms(0))
+            }),
         }
-        until("the quarantine is over", || {
-            testbed.run(&["locks", "--key", &key, "--json"]).json()["keys"][0]["is_lockable"]
-                == true
+        let lookup = ["locks", "--key", &key, "--json"];
+        let is_lockable = || testbed.run(&lookup).json()["keys"][0]["is_lockable"] == true;
+        assert!(!is_lockable());
+        wait_until(6 * TEST_TIMEOUT, "the quarantine is over", || {
+            age(ms(1_000)) && is_lockable()
         });
+        // The timers have started later than the quarantine, and the estimate does not read them.
+        for server in &testbed.servers[1..] {
+            server.age_timers(MARGIN);
+        }
         let run = testbed.run(&exec);
         assert_eq!(run.code, 0, "{nodes} nodes: {run:?}");
     }

@@ -29,7 +29,8 @@ fn a_redis_cluster_becomes_nodes() {
     }
 
     // What it prints is a configuration.
-    let router = "[router]\nreplicas = 3\nmax_ttl = \"2s\"\nttl = \"1s\"\nview_lease = \"1s\"\n";
+    let router = "[router]\nreplicas = 3\nmax_ttl = \"2s\"\nttl = \"2s\"\nview_lease = \"1s\"\n\
+                  node_timeout = \"500ms\"\n";
     std::fs::write(testbed.file(), format!("{router}{}", proposed.stdout)).unwrap();
     assert_eq!(testbed.run(&["init", "--now"]).code, 0);
     assert_eq!(testbed.run(&["exec", "k", "--", "true"]).code, 0);

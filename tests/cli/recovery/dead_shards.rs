@@ -15,7 +15,7 @@ const KEY: &str = "orders/42";
 /// Several times the sum of a quarantine, the rest after it, and the return.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A change lasts long enough for a command to meet it.
+/// A change lasts long enough for a command to meet it, and a seal for its command to report it.
 const LONG: &str = "max_ttl = \"5s\"\nview_lease = \"1s\"";
 
 fn start(servers: usize, times: &str) -> Testbed {
@@ -270,7 +270,7 @@ fn errors_promise_no_failover_that_cannot_happen() {
 #[test]
 fn the_waits_between_two_restarts_last_until_the_keys_are_home() {
     for command in ["ringlock readmit c --wait", "ringlock seal b"] {
-        let mut testbed = start(3, SHORT);
+        let mut testbed = start(3, LONG);
         let router = connect(&testbed);
         testbed.servers[2].kill();
         wait_until(TIMEOUT, "the node is out", || {
@@ -287,7 +287,7 @@ fn the_waits_between_two_restarts_last_until_the_keys_are_home() {
 
 #[test]
 fn a_seal_does_not_wait_out_the_rate_limit_of_another_node() {
-    let testbed = start(3, SHORT);
+    let testbed = start(3, LONG);
     let router = connect(&testbed);
     let is_out = || &*router.route(KEY).unwrap().owner != "c";
     for _ in 0..3 {

@@ -29,16 +29,10 @@ fn serves(testbed: &Testbed) -> bool {
 
 /// Lets `seconds` pass on all servers. Returns true if both that have stayed up have a timer.
 fn age_timers(testbed: &Testbed, seconds: u64) -> bool {
-    age_quarantine(testbed, seconds);
-    let counts = [0, 1].map(|node| testbed.servers[node].age_timers(Duration::from_secs(seconds)));
+    let time = Duration::from_secs(seconds);
+    testbed.servers[2].age_quarantine(time);
+    let counts = [0, 1].map(|node| testbed.servers[node].age_timers(time));
     counts.iter().all(|&it| it > 0)
-}
-
-fn age_quarantine(testbed: &Testbed, seconds: u64) {
-    const SCRIPT: &str = "if redis.call('HGET', KEYS[1], 'since') then redis.call('HINCRBY', KEYS[1], 'since', ARGV[1]) end";
-    let mut age = redis::cmd("EVAL");
-    age.arg((SCRIPT, 1, "ringlock!m", -1000 * seconds.cast_signed()));
-    age.exec(&mut testbed.servers[2].client()).unwrap();
 }
 
 fn run_jobs_until_it_serves(testbed: &Testbed) {
@@ -189,7 +183,7 @@ fn no_single_clock_ends_a_quarantine_or_a_failover() {
         testbed.servers[1].age_timers(Duration::from_secs(60));
         if !has_failover {
             assert_eq!(run_job(&testbed), 3, "the node's own clock must agree");
-            age_quarantine(&testbed, 60);
+            testbed.servers[2].age_quarantine(Duration::from_secs(60));
         }
         assert_eq!(run_job(&testbed), 0);
     }

@@ -89,8 +89,9 @@ fn it_shows_keys_and_what_the_nodes_do() {
     top_process.until("there are rates", |look| {
         look["nodes"][0]["attempts_per_second"].is_number()
     });
-    // The first rates are those of a moment, in which the commands of one look are many.
-    let look = top_process.until("it looks again", |_| true);
+    // The first two looks can follow each other at once, which raises the next rates.
+    let looks = (0..4).map(|_| top_process.until("it looks again", |_| true));
+    let look = looks.last().unwrap();
     assert_eq!(look["keys"], Value::Array(Vec::new()), "{look:#}");
     for node in look["nodes"].as_array().unwrap() {
         assert_eq!(

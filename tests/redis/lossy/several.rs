@@ -2,13 +2,15 @@
 
 use ringlock::{Change, Error, NodeConfig, OnDataLoss, Router, RouterBuilder};
 use ringlock_test_support::service::{ENTERPRISE, Service};
-use ringlock_test_support::{RENEWED_TTL, TEST_TIMEOUT, name, until_ok};
+use ringlock_test_support::{RENEWED_TTL, TEST_TIMEOUT, ms, name, until_ok};
 
 use super::{Backend, check_every_kind, prepare};
 
 fn builder(urls: impl IntoIterator<Item = String>) -> RouterBuilder {
     let builder = Router::builder()
         .on_data_loss(OnDataLoss::Continue)
+        // As with the default TTL.
+        .node_timeout(ms(500))
         .max_ttl(RENEWED_TTL);
     (urls.into_iter().enumerate()).fold(builder, |all, (index, url)| all.node(name(index), url))
 }

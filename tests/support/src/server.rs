@@ -239,6 +239,14 @@ impl RedisServer {
         age.query(&mut self.client()).expect("EVAL")
     }
 
+    /// Makes the node's quarantine older by `time`, if it has one.
+    pub fn age_quarantine(&self, time: Duration) {
+        const SCRIPT: &str = "if redis.call('HGET', KEYS[1], 'since') then redis.call('HINCRBY', KEYS[1], 'since', ARGV[1]) end";
+        let mut age = redis::cmd("EVAL");
+        age.arg((SCRIPT, 1, "ringlock!m", -(time.as_millis() as i64)));
+        age.exec(&mut self.client()).expect("EVAL");
+    }
+
     /// Sends FLUSHALL, which empties the server without a restart.
     pub fn flush(&self) {
         let flushed = cmd("FLUSHALL").exec(&mut self.client());
