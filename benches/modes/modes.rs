@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! cargo bench --bench modes               # every scene
-//! cargo bench --bench modes -- --quick    # about five minutes
+//! cargo bench --bench modes -- --quick    # about six minutes
 //! cargo bench --bench modes -- --help
 //! ```
 //!

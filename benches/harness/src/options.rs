@@ -40,7 +40,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", conflicts_with = "nodes", help_heading = SERVERS)]
     config: Option<PathBuf>,
 
-    /// Compare only sharded and quorum mode, in about five minutes.
+    /// Compare only sharded and quorum mode, in about six minutes.
     #[arg(long)]
     pub(crate) quick: bool,
 
