@@ -171,9 +171,10 @@ fn ringlocks_threads_call_no_hook_of_a_subscriber(stage: &Stage) {
 fn a_log_that_keeps_up_is_complete_and_in_order_at_the_exit(stage: &Stage) {
     const BURST: usize = 2_000;
     let (sender, lines) = mpsc::channel();
+    // Slow last events leave a backlog for the exit. On a busy machine, a pause for every event would exceed its 2 s.
     let log = log_to(Level::DEBUG, move |line| {
-        if line.starts_with("lost doomed") {
-            std::thread::sleep(Duration::from_micros(50));
+        if line.starts_with("lost doomed") && LINES.fetch_add(1, SeqCst) >= BURST - 4 {
+            std::thread::sleep(2 * LINE_TIME);
         }
         sender.send(line).unwrap();
     });
@@ -184,6 +185,8 @@ fn a_log_that_keeps_up_is_complete_and_in_order_at_the_exit(stage: &Stage) {
         wait_until(4 * TEST_TIMEOUT, "all are lost", || {
             router.stats().lost == BURST as u64
         });
+        // A loss is counted before its event is queued. The same thread reads this reply afterward.
+        router.inspect("free").await.unwrap();
         std::mem::forget(doomed);
     });
     let lines: Vec<_> = lines.try_iter().collect();
