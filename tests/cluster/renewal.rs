@@ -6,6 +6,7 @@ use std::time::Duration;
 use redis::Commands;
 use ringlock::{Change, Fence, Router};
 use ringlock_proto::lease::Key;
+use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{
     Arm, Cluster, RENEWED_TTL, TestNode, eventually, is_fence_of, ms, until_ok,
 };
@@ -119,6 +120,36 @@ async fn no_call_fails_at_the_end_of_ten_ranges() {
             other.unwrap().release().await.unwrap();
             assert_eq!(epoch(&first), before + 1);
         }
+    }
+}
+
+/// Each document that the distant router reads is newer than the status that made it ask (G10).
+#[tokio::test]
+async fn a_router_follows_views_that_change_within_its_round_trip() {
+    let cluster = Cluster::start(Arm::Redis, 1);
+    let near = cluster.router(1).await;
+    let TestNode::Redis(server) = &cluster.nodes[0] else {
+        unreachable!("the arm has servers only")
+    };
+    let proxy = Proxy::in_mode(server.socket(), Mode::Pass);
+    let distant = Router::builder().node("a", proxy.url());
+    let distant = distant.connect().await.unwrap();
+    proxy.set(Mode::SlowReplies(ms(200)));
+    let first = epoch(&distant);
+    let renew = async {
+        loop {
+            use_quarters(&cluster, &near, 4);
+            near.with(KEY, async |_| ()).await.unwrap();
+        }
+    };
+    let follow = until_ok(RENEWAL_TIMEOUT, async || {
+        let attempt = distant.try_acquire("other").await.map(drop);
+        let has_followed = epoch(&distant) > first;
+        has_followed.then_some(()).ok_or(format!("{attempt:?}"))
+    });
+    tokio::select! {
+        () = renew => {}
+        () = follow => {}
     }
 }
 

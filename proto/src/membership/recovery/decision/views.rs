@@ -29,6 +29,11 @@ impl Poll {
 
     /// Returns the view `id`, from the first of its servers that supplies it.
     fn fetch(&self, id: ViewId) -> Found {
+        self.fetch_or(id, |_| false)
+    }
+
+    /// Like [`Self::fetch`], but also accepts another document of such a server that `is_usable`.
+    fn fetch_or(&self, id: ViewId, is_usable: impl Fn(&View) -> bool) -> Found {
         for (index, server) in self
             .servers
             .iter()
@@ -37,7 +42,9 @@ impl Poll {
         {
             match server.document.get() {
                 None => return Err(Decision::Ask(Query::Documents(self.group, vec![index]))),
-                Some(Document::View(view)) if view.id() == id => return Ok(Some(Arc::clone(view))),
+                Some(Document::View(view)) if view.id() == id || is_usable(view) => {
+                    return Ok(Some(Arc::clone(view)));
+                }
                 Some(_) => {}
             }
         }
@@ -170,7 +177,9 @@ impl Poll {
     /// cluster has replaced the known one (B6).
     pub fn successor(&self, known: &View) -> Found {
         for id in self.served().take_while(|id| id.epoch > known.id().epoch) {
-            if let Some(view) = self.fetch(id)?
+            // G10: a server may adopt yet another view between its status and its document.
+            let is_later = |it: &View| it.id().epoch > id.epoch && it.cluster() == known.cluster();
+            if let Some(view) = self.fetch_or(id, is_later)?
                 && (view.cluster() == known.cluster()
                     || self.majority_belongs_to(&view, known)
                     || continues_under_new_name(known, &view, |name| self.status(name)))
@@ -316,4 +325,43 @@ fn is_named_as_member(node: &Observation, view: &View) -> bool {
     let occupant = member_at(view, &node.address).filter(|_| host == Some(&node.name));
     view.index_of(&node.name)
         .is_some_and(|member| occupant.is_none_or(|it| it == member))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::configuration::topology::Topology;
+    use crate::membership::recovery::decision::outcome::Group;
+
+    fn view(cluster: &str, epoch: u32) -> Arc<View> {
+        let mut topology = Topology::sample(&["a"], 1);
+        topology.cluster = cluster.into();
+        let nonces = [("a".into(), "nonce".into())].into();
+        View::stable(epoch, topology, &nonces).unwrap().into()
+    }
+
+    #[test]
+    fn a_document_that_differs_from_the_status_counts_only_as_a_later_view_of_the_known_cluster() {
+        let (known, reported) = (view("own", 1), view("own", 3));
+        for (document, is_followed) in [
+            (view("own", 4), true),
+            (view("own", 2), false),
+            (view("other", 4), false),
+        ] {
+            let server = Observation {
+                name: "a".into(),
+                address: "memory://a".into(),
+                status: Ok(NodeStatus {
+                    serving: Some(reported.id()),
+                    nonce: Some("nonce".into()),
+                    stamped: Some("run".into()),
+                    incarnation: "run".into(),
+                }),
+                document: Document::View(Arc::clone(&document)).into(),
+            };
+            let (group, servers) = (Group::Members, vec![server]);
+            let found = Poll { group, servers }.successor(&known).unwrap();
+            assert_eq!(found.map(|it| it.id()), is_followed.then(|| document.id()));
+        }
+    }
 }
