@@ -92,15 +92,16 @@ run_tests
 say "status page"
 scripts/browser.sh
 
-say "slow tests"
-# Every test that the filter in .config/nextest.toml leaves out.
-TORTURE_MINUTES=0.75 "${nextest[@]}" --run-ignored all \
-  --ignore-default-filter --filterset "not default() & not ($nightly)" --test-threads 2
-
 say "service"
 # Two rounds: a server dies, and a node is removed.
 TORTURE_PRESET=service TORTURE_SEED=0 TORTURE_MINUTES=1 "${nextest[@]}" --run-ignored all \
   --ignore-default-filter --filterset 'binary(torture) & test(=one_run)'
+
+say "slow tests"
+# Every test that the filter in .config/nextest.toml leaves out. They come after the other tests,
+# because they invalidate the build that those share.
+TORTURE_MINUTES=0.75 "${nextest[@]}" --run-ignored all \
+  --ignore-default-filter --filterset "not default() & not ($nightly)" --test-threads 2
 
 say "model"
 # Prints a row for each world; scripts/model.sh has the wide ones.
