@@ -100,7 +100,7 @@ TORTURE_PRESET=service TORTURE_SEED=0 TORTURE_MINUTES=1 "${nextest[@]}" --run-ig
 say "slow tests"
 # Every test that the filter in .config/nextest.toml leaves out. They come after the other tests,
 # because they invalidate the build that those share.
-TORTURE_MINUTES=0.75 "${nextest[@]}" --run-ignored all \
+TORTURE_MINUTES=1.5 "${nextest[@]}" --run-ignored all \
   --ignore-default-filter --filterset "not default() & not ($nightly)" --test-threads 2
 
 say "model"

@@ -7,7 +7,7 @@
 #
 # With --slewed a time service corrects the servers' clocks all the time: one half runs
 # fast by 80,000 parts per million, the other by 500.
-# --dev builds in the dev profile instead of the release profile.
+# --dev builds in the test profile instead of the release profile, and gives each worker 10 tasks instead of 32.
 #
 # Presets: ci (a little of everything), kills, network, clocks, memory, changes,
 # all, single (one replica), majority (most members away at times), rolling

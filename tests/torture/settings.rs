@@ -31,8 +31,9 @@ pub(crate) fn retains(worker: u32) -> bool {
     worker > 0 && worker.is_multiple_of(2)
 }
 
-/// Tasks per worker.
-pub(crate) const TASKS: usize = 32;
+/// Tasks per worker. Without optimization, 32 would saturate two slow cores. The workers would then
+/// stall so often that the checker could judge few of their calls.
+pub(crate) const TASKS: usize = if cfg!(debug_assertions) { 10 } else { 32 };
 
 /// The maximum requests per second per worker. Ten minutes at this rate produce fewer than three
 /// million records.
@@ -184,8 +185,9 @@ impl Settings {
             "this preset needs at least one minute, to mix planned faults with its events"
         );
         let slewed = if settings.is_slewed { " --slewed" } else { "" };
+        let dev = if cfg!(debug_assertions) { " --dev" } else { "" };
         println!(
-            "to repeat it: scripts/torture.sh --seed {} --minutes {minutes} --preset {preset}{slewed}",
+            "to repeat it: scripts/torture.sh --seed {} --minutes {minutes} --preset {preset}{slewed}{dev}",
             settings.seed
         );
         settings
