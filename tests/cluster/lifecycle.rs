@@ -122,9 +122,7 @@ fn short(builder: RouterBuilder) -> RouterBuilder {
 
 /// A server refuses all writes while it has fewer replicas.
 fn require_replicas(node: &TestNode, count: u8) {
-    let TestNode::Redis(server) = node else {
-        panic!("it is no server");
-    };
+    let server = node.server();
     let setting = ["SET", "min-replicas-to-write", &count.to_string()];
     let mut config = redis::cmd("CONFIG");
     config.arg(&setting).exec(&mut server.client()).unwrap();
@@ -142,9 +140,7 @@ async fn a_new_cluster_waits_until_old_locks_have_expired() {
     let cluster = Cluster::start(Arm::Redis, 3);
     cluster.forget();
     // The entry of an unknown client.
-    let TestNode::Redis(server) = &cluster.nodes[0] else {
-        unreachable!()
-    };
+    let server = cluster.nodes[0].server();
     redis::cmd("SET")
         .arg(format!("ringlock:{KEY}"))
         .arg("an earlier holder")

@@ -7,9 +7,7 @@ use redis::Commands;
 use ringlock::{Change, Fence, Router};
 use ringlock_proto::lease::Key;
 use ringlock_test_support::proxy::{Mode, Proxy};
-use ringlock_test_support::{
-    Arm, Cluster, RENEWED_TTL, TestNode, eventually, is_fence_of, ms, until_ok,
-};
+use ringlock_test_support::{Arm, Cluster, RENEWED_TTL, eventually, is_fence_of, ms, until_ok};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 const KEY: &str = "k";
@@ -29,10 +27,7 @@ fn use_quarters(cluster: &Cluster, router: &Router, quarters: u64) {
     let slot = view.place(&Key::new(KEY).unwrap()).slot();
     let counting = view.counting(slot);
     let counter = counting.base + counting.range.size * quarters / 4;
-    for node in &cluster.nodes {
-        let TestNode::Redis(server) = node else {
-            unreachable!("the arm has servers only")
-        };
+    for server in cluster.servers() {
         let () = (server
             .client()
             .hset("ringlock!c", slot.to_string(), counter))
@@ -128,9 +123,7 @@ async fn no_call_fails_at_the_end_of_ten_ranges() {
 async fn a_router_follows_views_that_change_within_its_round_trip() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let near = cluster.router(1).await;
-    let TestNode::Redis(server) = &cluster.nodes[0] else {
-        unreachable!("the arm has servers only")
-    };
+    let server = cluster.nodes[0].server();
     let proxy = Proxy::in_mode(server.socket(), Mode::Pass);
     let distant = Router::builder().node("a", proxy.url());
     let distant = distant.connect().await.unwrap();

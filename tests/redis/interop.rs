@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Error, Guard, Loss, Released, Router};
-use ringlock_test_support::{Arm, Cluster, RedisServer, TestNode, random_fraction, seed};
+use ringlock_test_support::{Arm, Cluster, RedisServer, random_fraction, seed};
 
 const TTL: Duration = Duration::from_secs(20);
 
@@ -77,13 +77,6 @@ impl Foreign {
     }
 }
 
-fn servers(cluster: &Cluster) -> impl Iterator<Item = &RedisServer> {
-    cluster.nodes.iter().map(|node| match node {
-        TestNode::Redis(server) => server,
-        TestNode::Memory(_) => unreachable!("the arm is Redis"),
-    })
-}
-
 async fn router(cluster: &Cluster, replicas: usize) -> Router {
     let builder = cluster.builder().replicas(replicas).ttl(TTL);
     let unprefixed = builder.configure(|config| config.router.key_prefix = String::new());
@@ -124,7 +117,7 @@ async fn a_key_is_held_by_one_client_exactly_if_the_other_fails() {
     let mut rng = StdRng::seed_from_u64(seed());
     let cluster = Cluster::start(Arm::Redis, 1);
     let router = router(&cluster, 1).await;
-    let mut foreign = Foreign::new(servers(&cluster).next().expect("a server"));
+    let mut foreign = Foreign::new(cluster.servers().next().expect("a server"));
     let mut holders: BTreeMap<String, Holder> = BTreeMap::new();
     let mut collisions = [0, 0];
     for call in 0..CALLS {
@@ -184,7 +177,7 @@ async fn a_lease_that_is_gone_leaves_its_successor_alone() {
         let router = router(&cluster, replicas).await;
         let guard = router.try_acquire("k").await.unwrap();
         let mut taken = Vec::new();
-        for server in servers(&cluster) {
+        for server in cluster.servers() {
             let mut foreign = Foreign::new(server);
             let ours = foreign.value("k");
             assert!(ours.is_none_or(|token| foreign.delete("k", &token)));
@@ -214,7 +207,7 @@ async fn a_foreign_lock_without_expiry_is_contention_without_end() {
     for replicas in [1, 3] {
         let cluster = Cluster::start(Arm::Redis, 3);
         let router = router(&cluster, replicas).await;
-        for server in servers(&cluster) {
+        for server in cluster.servers() {
             redis::cmd("SET")
                 .arg(&["k", "for ever"])
                 .exec(&mut server.client())
@@ -239,7 +232,7 @@ async fn a_foreign_lock_without_expiry_is_contention_without_end() {
 async fn a_key_that_is_read_is_held_for_others() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let router = router(&cluster, 1).await;
-    let mut foreign = Foreign::new(servers(&cluster).next().expect("a server"));
+    let mut foreign = Foreign::new(cluster.servers().next().expect("a server"));
     let read = router.acquire("k").shared().await.unwrap();
     assert!(!foreign.set("k", "theirs"), "it is read");
     assert_eq!(read.release().await.unwrap(), Released::InTime);
@@ -252,7 +245,7 @@ struct Redlock(Vec<Foreign>);
 
 impl Redlock {
     fn new(cluster: &Cluster) -> Self {
-        Self(servers(cluster).map(Foreign::new).collect())
+        Self(cluster.servers().map(Foreign::new).collect())
     }
 
     fn lock(&mut self, key: &str, token: &str) -> bool {

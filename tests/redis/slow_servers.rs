@@ -6,7 +6,7 @@ use ringlock::{Acquire, Guard, Init, Router};
 use ringlock_test_support::fake::{Answers, FakeServer};
 use ringlock_test_support::proxy::{Mode, Proxy};
 use ringlock_test_support::{
-    Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, is_waiting, ms, until_ok,
+    Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, is_waiting, ms, until_ok,
 };
 use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
@@ -17,20 +17,13 @@ const STALL: Duration = Duration::from_millis(1_600);
 /// Runs `call` while the servers stand still for a [`STALL`]. Returns its output, and whether it waited for them.
 async fn during_a_stall<T>(cluster: &Cluster, call: impl Future<Output = T>) -> (T, bool) {
     let mut call = std::pin::pin!(call);
-    servers(cluster).for_each(RedisServer::freeze);
+    cluster.servers().for_each(RedisServer::freeze);
     let early = timeout(STALL, &mut call).await;
-    servers(cluster).for_each(RedisServer::thaw);
+    cluster.servers().for_each(RedisServer::thaw);
     match early {
         Ok(output) => (output, false),
         Err(_) => (call.await, true),
     }
-}
-
-fn servers(cluster: &Cluster) -> impl Iterator<Item = &RedisServer> {
-    cluster.nodes.iter().map(|node| match node {
-        TestNode::Redis(server) => server,
-        _ => unreachable!("the arm has servers only"),
-    })
 }
 
 async fn waits_for_slow_replies(replicas: usize) {
@@ -60,10 +53,10 @@ async fn only_a_call_that_may_not_wait_gives_up_on_a_slow_reply() {
 async fn a_renewal_outlasts_the_first_long_stall_of_a_fast_server() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let guard = cluster.router(1).await.acquire(KEY).await.unwrap();
-    servers(&cluster).for_each(RedisServer::freeze);
+    cluster.servers().for_each(RedisServer::freeze);
     let (extended, ()) = tokio::join!(guard.extend(), async {
         sleep(ms(4_000)).await;
-        servers(&cluster).for_each(RedisServer::thaw);
+        cluster.servers().for_each(RedisServer::thaw);
     });
     extended.unwrap();
 }
@@ -113,7 +106,7 @@ async fn a_late_extend_leaves_time_to_replace_a_dead_connection() {
 async fn a_contended_attempt_does_not_wait_for_a_silent_node() {
     let cluster = Cluster::start(Arm::Redis, 3);
     let router = cluster.router(3).await;
-    let servers: Vec<_> = servers(&cluster).collect();
+    let servers: Vec<_> = cluster.servers().collect();
     let mut rival = servers[0].client();
     redis::cmd("SET")
         .arg(KEY)

@@ -18,8 +18,8 @@ use ringlock_proto::node::message::{NodeState, Reply, Request};
 use ringlock_test_support::edition::Edition;
 use ringlock_test_support::node::{DEADLINE_MARGIN, Inbox, VIEW, acquire, ask, now, serving};
 use ringlock_test_support::{
-    ARMS, Arm, Cluster, RedisServer, TEST_TIMEOUT, TestNode, amount, eventually, least_user, ms,
-    pause_since, queue_rights, retention_rights, sharing_rights,
+    ARMS, Arm, Cluster, RedisServer, TEST_TIMEOUT, amount, eventually, least_user, ms, pause_since,
+    queue_rights, retention_rights, sharing_rights,
 };
 use tokio::task::JoinSet;
 
@@ -416,10 +416,7 @@ async fn disturb(command: &[&str]) {
         let mut disturbed = 0;
         for _ in 0..20 {
             traffic.goes_on(amount(10, 50)).await;
-            for node in &cluster.nodes {
-                let TestNode::Redis(server) = node else {
-                    unreachable!("the arm is Redis");
-                };
+            for server in cluster.servers() {
                 let reply: redis::Value = redis::cmd(command[0])
                     .arg(&command[1..])
                     .query(&mut server.client())

@@ -22,7 +22,7 @@ use ringlock_test_support::node::{
     DEADLINE_MARGIN, Inbox, VIEW, acquire, adopt, ask, extend, now, quarantine, release, serving,
 };
 use ringlock_test_support::process::free_port;
-use ringlock_test_support::{ARMS, Arm, Cluster, RedisServer, TestNode, seed};
+use ringlock_test_support::{ARMS, Arm, Cluster, RedisServer, seed};
 
 const SECRET: &str = "s3cret";
 
@@ -531,10 +531,7 @@ async fn something_else_at_the_lock_key() {
         let cluster = Cluster::start(Arm::Redis, 3);
         let router = cluster.router(replicas).await;
         let on_all = |command: &[&str]| {
-            for node in &cluster.nodes {
-                let TestNode::Redis(server) = node else {
-                    unreachable!("the arm is Redis");
-                };
+            for server in cluster.servers() {
                 redis::cmd(command[0])
                     .arg(&command[1..])
                     .exec(&mut server.client())

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use ringlock::rebalancer::Phase;
 use ringlock::{Change, Error, Init, OnDataLoss, OnMismatch, Router, RouterBuilder, blocking};
 use ringlock_test_support::proxy::{Mode, Proxy};
-use ringlock_test_support::{ARMS, Arm, Cluster, KEY, RENEWED_TTL, TestNode, ms};
+use ringlock_test_support::{ARMS, Arm, Cluster, KEY, RENEWED_TTL, ms};
 
 fn builder(cluster: &Cluster) -> RouterBuilder {
     cluster
@@ -175,10 +175,7 @@ async fn calls_wait_until_a_router_has_restored_what_another_process_lacks() {
 }
 
 fn socket(cluster: &Cluster) -> std::path::PathBuf {
-    match &cluster.nodes[0] {
-        TestNode::Redis(server) => server.socket(),
-        TestNode::Memory(_) => unreachable!("the cluster has real servers"),
-    }
+    cluster.nodes[0].server().socket()
 }
 
 #[tokio::test]

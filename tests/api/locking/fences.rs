@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use ringlock::{Fence, Init, Router};
-use ringlock_test_support::{ARMS, Arm, Cluster, TestNode, amount, name, seed};
+use ringlock_test_support::{ARMS, Arm, Cluster, RedisServer, TestNode, amount, name, seed};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::task::JoinSet;
 
@@ -216,14 +216,7 @@ fn grow_in_the_order_of_grants(replicas: usize) {
     let seed = seed();
     println!("n={replicas}");
     let cluster = Cluster::start(Arm::Redis, 5);
-    let urls: Vec<String> = cluster
-        .nodes
-        .iter()
-        .map(|node| match node {
-            TestNode::Redis(server) => server.url(),
-            TestNode::Memory(_) => unreachable!("servers are started"),
-        })
-        .collect();
+    let urls: Vec<String> = cluster.servers().map(RedisServer::url).collect();
     let processes: Vec<Process> = (0..PROCESSES)
         .map(|number| Process::start(&urls, replicas, seed.wrapping_add(number as u64 * 1_000)))
         .collect();

@@ -5,21 +5,13 @@ use redis::{Commands, cmd};
 use ringlock::{Change, Key, Router};
 use ringlock_proto::lease::{Mode, RecallId, Token};
 use ringlock_proto::node::message::Request;
-use ringlock_test_support::{
-    Arm, Cluster, KEY, RedisServer, TEST_TIMEOUT, TestNode, eventually, ms, node,
-};
-
-fn server(cluster: &Cluster, index: usize) -> &RedisServer {
-    let TestNode::Redis(server) = &cluster.nodes[index] else {
-        panic!("no server");
-    };
-    server
-}
+use ringlock_test_support::{Arm, Cluster, KEY, TEST_TIMEOUT, eventually, ms, node};
 
 /// Writes the entry of an unfinished attempt. All such attempts have the same label.
 fn plant(cluster: &Cluster, index: usize, name: &str) {
     let token = format!("{index:032x} rival");
-    let () = server(cluster, index)
+    let () = cluster.nodes[index]
+        .server()
         .client()
         .set_ex(name, token, 60)
         .unwrap();
@@ -70,7 +62,7 @@ async fn a_try_lock_outlasts_a_split_vote() {
         };
         let rival_gives_up = async {
             eventually(TEST_TIMEOUT, "refused", || router.stats().contended > 0).await;
-            let () = server(&cluster, 0).client().del(&name).unwrap();
+            let () = cluster.nodes[0].server().client().del(&name).unwrap();
         };
         tokio::join!(call, rival_gives_up).0.unwrap();
     }
@@ -244,7 +236,7 @@ async fn a_connection_that_the_server_has_closed_fails_no_call() {
     let disconnect = || {
         cmd("CLIENT")
             .arg(&["KILL", "TYPE", "normal"])
-            .exec(&mut server(&cluster, 0).client())
+            .exec(&mut cluster.nodes[0].server().client())
             .unwrap()
     };
     disconnect();
@@ -298,7 +290,8 @@ async fn a_slow_consumer_gets_every_free_key() {
 async fn the_default_wait_outlasts_a_crashed_holder() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let _reader = cluster.router(1).await.acquire(KEY).shared().await.unwrap();
-    let left: u64 = server(&cluster, 0)
+    let left: u64 = cluster.nodes[0]
+        .server()
         .client()
         .pttl(format!("ringlock:{KEY}"))
         .unwrap();

@@ -5,7 +5,7 @@ use std::pin::pin;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use ringlock::{Error, Guard, Loss, MemoryNode, Router, RouterBuilder, blocking};
-use ringlock_test_support::{Arm, Cluster, KEY, TestNode, ms};
+use ringlock_test_support::{Arm, Cluster, KEY, ms};
 
 #[derive(Debug, thiserror::Error)]
 enum AppError {
@@ -209,9 +209,7 @@ async fn work_does_not_start_under_a_grant_that_expired_before_it_was_polled() {
 async fn a_silent_server_is_an_outage_for_the_shared_keys_of_a_set() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let router = cluster.builder().shared_leases().connect().await.unwrap();
-    let TestNode::Redis(server) = &cluster.nodes[0] else {
-        unreachable!()
-    };
+    let server = cluster.nodes[0].server();
     server.freeze();
     let set = router.acquire_all(["b"]).reading(["a"]).wait(ms(100));
     let error = set.await.unwrap_err();

@@ -421,10 +421,7 @@ impl FreshServers {
     }
 
     fn servers(&self) -> impl Iterator<Item = &RedisServer> {
-        self.servers.nodes.iter().map(|node| match node {
-            TestNode::Redis(server) => server,
-            TestNode::Memory(_) => unreachable!("servers are started"),
-        })
+        self.servers.servers()
     }
 
     /// Connections of routers that never finished connecting are closed too.

@@ -23,13 +23,6 @@ fn queue_name() -> String {
     format!("ringlock!q:{KEY}")
 }
 
-fn server(cluster: &Cluster) -> &RedisServer {
-    let TestNode::Redis(server) = &cluster.nodes[0] else {
-        panic!("no server");
-    };
-    server
-}
-
 fn queued_at(server: &RedisServer) -> usize {
     server.client().zcard(queue_name()).unwrap()
 }
@@ -221,7 +214,7 @@ async fn waiters_of_dead_processes_are_skipped_together() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let holder = hold(&cluster.router(1).await).await;
     let dead: Vec<_> = (1..=500).map(|id| (id, format!("{id:032x}"))).collect();
-    let mut client = server(&cluster).client();
+    let mut client = cluster.nodes[0].server().client();
     let () = client.zadd_multiple(queue_name(), &dead).unwrap();
     let waiter = start_waiter(cluster.router(1).await).await;
     until_queued(&[&cluster.nodes[0]], 501).await;
@@ -245,7 +238,7 @@ async fn a_damaged_queue_keeps_nobody_from_the_key() {
             waiters.push(start_waiter(cluster.router(1).await).await);
         }
         until_queued(&[&cluster.nodes[0]], 3).await;
-        let mut client = server(&cluster).client();
+        let mut client = cluster.nodes[0].server().client();
         redis::Cmd::new().arg(damage).exec(&mut client).unwrap();
         drop(holder);
         for waiter in waiters {
@@ -300,7 +293,7 @@ async fn uncontended_keys_send_no_queue_command() {
     for _ in 0..100 {
         hold(&router).await.release().await.unwrap();
     }
-    let mut client = server(&cluster).client();
+    let mut client = cluster.nodes[0].server().client();
     let stats: String = redis::cmd("INFO")
         .arg("commandstats")
         .query(&mut client)
@@ -316,7 +309,10 @@ async fn uncontended_keys_send_no_queue_command() {
 async fn an_idle_lease_behind_a_dead_head_is_recalled() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let _holder = hold(&cluster.router(1).await).await;
-    let (mut client, mut owner) = (server(&cluster).client(), server(&cluster).client());
+    let (mut client, mut owner) = (
+        cluster.nodes[0].server().client(),
+        cluster.nodes[0].server().client(),
+    );
     let () = client.zadd(queue_name(), format!("{:032x}", 1), 1).unwrap();
     let waiter = start_waiter(cluster.router(1).await).await;
     until_queued(&[&cluster.nodes[0]], 2).await;
@@ -338,7 +334,8 @@ async fn a_distant_head_gets_time_for_its_round_trips() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let holder = hold(&cluster.router(1).await).await;
     let distant = format!("{:016x}0{:03x}{:012x}", 1, 150, 1);
-    let () = server(&cluster)
+    let () = cluster.nodes[0]
+        .server()
         .client()
         .zadd(queue_name(), distant, 1)
         .unwrap();
@@ -394,7 +391,7 @@ async fn a_queue_leaves_no_tracked_key_on_the_server() {
             drop(guard);
             guard = hold(&router).await;
         }
-        let mut client = server(&cluster).client();
+        let mut client = cluster.nodes[0].server().client();
         eventually(TEST_TIMEOUT, "nothing is tracked", || {
             let stats: String = redis::cmd("INFO").arg("stats").query(&mut client).unwrap();
             stats.contains("tracking_total_keys:0")
@@ -447,7 +444,10 @@ async fn a_call_tries_once_more_before_its_deadline() {
 async fn a_dead_head_is_evicted_while_another_client_keeps_taking_the_key() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let router = cluster.router(1).await;
-    let (mut client, name) = (server(&cluster).client(), format!("ringlock:{KEY}"));
+    let (mut client, name) = (
+        cluster.nodes[0].server().client(),
+        format!("ringlock:{KEY}"),
+    );
     let dead = format!("{:032x}", 1);
     let () = client.set_ex(&name, "foreign", 30).unwrap();
     let () = client.zadd(queue_name(), &dead, 1).unwrap();
@@ -474,7 +474,7 @@ async fn a_shutdown_leaves_no_waiter_behind() {
     assert!(router.shutdown().await);
     // From here on the router's tasks do not run, as after an exit.
     let started = std::time::Instant::now();
-    while queued_at(server(&cluster)) > 0 {
+    while queued_at(cluster.nodes[0].server()) > 0 {
         assert!(
             started.elapsed() < BEFORE_FALLBACK,
             "the waiter is still queued"
@@ -498,7 +498,7 @@ async fn a_caller_that_does_not_queue_yields_to_those_that_do() {
 #[tokio::test]
 async fn a_denial_inside_the_script_does_not_stall_the_waiters() {
     let cluster = Cluster::start(Arm::Redis, 1);
-    server(&cluster).set_user("default", &["-zrem"]);
+    cluster.nodes[0].server().set_user("default", &["-zrem"]);
     let holder = hold(&cluster.router(1).await).await;
     let mut waiters = Vec::new();
     for _ in 0..3 {

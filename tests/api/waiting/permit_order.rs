@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redis::Commands;
 use ringlock::{Permits, Router};
-use ringlock_test_support::{Arm, Cluster, KEY, TEST_TIMEOUT, TestNode, eventually, ms};
+use ringlock_test_support::{Arm, Cluster, KEY, TEST_TIMEOUT, eventually, ms};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -95,9 +95,7 @@ async fn long_jobs_do_not_overtake_a_call_for_all_permits() {
 #[tokio::test]
 async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
     let cluster = Cluster::start(Arm::Redis, 1);
-    let TestNode::Redis(server) = &cluster.nodes[0] else {
-        panic!("no server");
-    };
+    let server = cluster.nodes[0].server();
     let connect = async || {
         cluster
             .builder()
@@ -199,9 +197,7 @@ async fn streams_of_small_calls_do_not_starve_a_large_one() {
 #[tokio::test]
 async fn renewals_of_a_long_holder_do_not_cause_a_claim() {
     let cluster = Cluster::start(Arm::Redis, 1);
-    let TestNode::Redis(server) = &cluster.nodes[0] else {
-        panic!("no server");
-    };
+    let server = cluster.nodes[0].server();
     let queue = || {
         server
             .client()

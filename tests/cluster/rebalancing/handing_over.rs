@@ -32,10 +32,7 @@ async fn during_replacement(replicas: usize, test: impl AsyncFnOnce(&Cluster, &R
 }
 
 fn client(node: &TestNode) -> redis::Connection {
-    let TestNode::Redis(server) = node else {
-        panic!("the node has no server")
-    };
-    server.client()
+    node.server().client()
 }
 
 fn token_on(node: &TestNode) -> Option<String> {

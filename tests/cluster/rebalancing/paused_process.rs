@@ -153,10 +153,7 @@ async fn run_load(router: &Router, guard: &Guard, key: &str) {
 
 async fn sleeps_through_a_change(replicas: usize) {
     let cluster = Cluster::start(Arm::Redis, 5);
-    let url = |node: &TestNode| match node {
-        TestNode::Redis(server) => server.url(),
-        TestNode::Memory(_) => unreachable!("the arm is Redis"),
-    };
+    let url = |node: &TestNode| node.server().url();
     let urls: Vec<String> = cluster.nodes[..3].iter().map(url).collect();
     let router = connect(&cluster, 3, replicas).await;
     let mut paused_process = Sleeper::start(&urls, replicas);

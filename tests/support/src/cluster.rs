@@ -15,6 +15,14 @@ pub enum TestNode {
 }
 
 impl TestNode {
+    /// Returns the node's real server. Panics if the node is in memory.
+    pub fn server(&self) -> &RedisServer {
+        match self {
+            Self::Memory(_) => panic!("the node has no server"),
+            Self::Redis(server) => server,
+        }
+    }
+
     /// Makes the node unreachable or unresponsive, without losing its data.
     pub fn stop(&self) {
         match self {
@@ -151,6 +159,11 @@ impl Cluster {
     /// The keys that are locked now, once for each node that has them.
     pub fn locked(&self) -> Vec<String> {
         self.nodes.iter().flat_map(TestNode::locked).collect()
+    }
+
+    /// Returns the real servers. Panics if a node is in memory.
+    pub fn servers(&self) -> impl Iterator<Item = &RedisServer> {
+        self.nodes.iter().map(TestNode::server)
     }
 
     /// A node of a cluster in memory.
