@@ -127,7 +127,7 @@ fn commands(server: &RedisServer) -> u64 {
 #[tokio::test]
 async fn idle_traffic_stays_low_when_a_server_refuses_writes() {
     let cluster = Cluster::start(Arm::Redis, 1);
-    let server = cluster.nodes[0].server();
+    let server = cluster.server(0);
     let mut routers = Vec::new();
     for _ in 0..ROUTERS {
         let builder = cluster.builder().configure(|config| {

@@ -140,7 +140,7 @@ async fn a_new_cluster_waits_until_old_locks_have_expired() {
     let cluster = Cluster::start(Arm::Redis, 3);
     cluster.forget();
     // The entry of an unknown client.
-    let server = cluster.nodes[0].server();
+    let server = cluster.server(0);
     redis::cmd("SET")
         .arg(format!("ringlock:{KEY}"))
         .arg("an earlier holder")

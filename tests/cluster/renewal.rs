@@ -123,7 +123,7 @@ async fn no_call_fails_at_the_end_of_ten_ranges() {
 async fn a_router_follows_views_that_change_within_its_round_trip() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let near = cluster.router(1).await;
-    let server = cluster.nodes[0].server();
+    let server = cluster.server(0);
     let proxy = Proxy::in_mode(server.socket(), Mode::Pass);
     let distant = Router::builder().node("a", proxy.url());
     let distant = distant.connect().await.unwrap();

@@ -175,7 +175,7 @@ async fn calls_wait_until_a_router_has_restored_what_another_process_lacks() {
 }
 
 fn socket(cluster: &Cluster) -> std::path::PathBuf {
-    cluster.nodes[0].server().socket()
+    cluster.server(0).socket()
 }
 
 #[tokio::test]

@@ -10,8 +10,8 @@ use ringlock_test_support::{Arm, Cluster, KEY, TEST_TIMEOUT, eventually, ms, nod
 /// Writes the entry of an unfinished attempt. All such attempts have the same label.
 fn plant(cluster: &Cluster, index: usize, name: &str) {
     let token = format!("{index:032x} rival");
-    let () = cluster.nodes[index]
-        .server()
+    let () = cluster
+        .server(index)
         .client()
         .set_ex(name, token, 60)
         .unwrap();
@@ -62,7 +62,7 @@ async fn a_try_lock_outlasts_a_split_vote() {
         };
         let rival_gives_up = async {
             eventually(TEST_TIMEOUT, "refused", || router.stats().contended > 0).await;
-            let () = cluster.nodes[0].server().client().del(&name).unwrap();
+            let () = cluster.server(0).client().del(&name).unwrap();
         };
         tokio::join!(call, rival_gives_up).0.unwrap();
     }
@@ -236,7 +236,7 @@ async fn a_connection_that_the_server_has_closed_fails_no_call() {
     let disconnect = || {
         cmd("CLIENT")
             .arg(&["KILL", "TYPE", "normal"])
-            .exec(&mut cluster.nodes[0].server().client())
+            .exec(&mut cluster.server(0).client())
             .unwrap()
     };
     disconnect();
@@ -290,8 +290,8 @@ async fn a_slow_consumer_gets_every_free_key() {
 async fn the_default_wait_outlasts_a_crashed_holder() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let _reader = cluster.router(1).await.acquire(KEY).shared().await.unwrap();
-    let left: u64 = cluster.nodes[0]
-        .server()
+    let left: u64 = cluster
+        .server(0)
         .client()
         .pttl(format!("ringlock:{KEY}"))
         .unwrap();

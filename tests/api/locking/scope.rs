@@ -209,7 +209,7 @@ async fn work_does_not_start_under_a_grant_that_expired_before_it_was_polled() {
 async fn a_silent_server_is_an_outage_for_the_shared_keys_of_a_set() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let router = cluster.builder().shared_leases().connect().await.unwrap();
-    let server = cluster.nodes[0].server();
+    let server = cluster.server(0);
     server.freeze();
     let set = router.acquire_all(["b"]).reading(["a"]).wait(ms(100));
     let error = set.await.unwrap_err();

@@ -214,7 +214,7 @@ async fn waiters_of_dead_processes_are_skipped_together() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let holder = hold(&cluster.router(1).await).await;
     let dead: Vec<_> = (1..=500).map(|id| (id, format!("{id:032x}"))).collect();
-    let mut client = cluster.nodes[0].server().client();
+    let mut client = cluster.server(0).client();
     let () = client.zadd_multiple(queue_name(), &dead).unwrap();
     let waiter = start_waiter(cluster.router(1).await).await;
     until_queued(&[&cluster.nodes[0]], 501).await;
@@ -238,7 +238,7 @@ async fn a_damaged_queue_keeps_nobody_from_the_key() {
             waiters.push(start_waiter(cluster.router(1).await).await);
         }
         until_queued(&[&cluster.nodes[0]], 3).await;
-        let mut client = cluster.nodes[0].server().client();
+        let mut client = cluster.server(0).client();
         redis::Cmd::new().arg(damage).exec(&mut client).unwrap();
         drop(holder);
         for waiter in waiters {
@@ -293,7 +293,7 @@ async fn uncontended_keys_send_no_queue_command() {
     for _ in 0..100 {
         hold(&router).await.release().await.unwrap();
     }
-    let mut client = cluster.nodes[0].server().client();
+    let mut client = cluster.server(0).client();
     let stats: String = redis::cmd("INFO")
         .arg("commandstats")
         .query(&mut client)
@@ -309,10 +309,7 @@ async fn uncontended_keys_send_no_queue_command() {
 async fn an_idle_lease_behind_a_dead_head_is_recalled() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let _holder = hold(&cluster.router(1).await).await;
-    let (mut client, mut owner) = (
-        cluster.nodes[0].server().client(),
-        cluster.nodes[0].server().client(),
-    );
+    let (mut client, mut owner) = (cluster.server(0).client(), cluster.server(0).client());
     let () = client.zadd(queue_name(), format!("{:032x}", 1), 1).unwrap();
     let waiter = start_waiter(cluster.router(1).await).await;
     until_queued(&[&cluster.nodes[0]], 2).await;
@@ -334,8 +331,8 @@ async fn a_distant_head_gets_time_for_its_round_trips() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let holder = hold(&cluster.router(1).await).await;
     let distant = format!("{:016x}0{:03x}{:012x}", 1, 150, 1);
-    let () = cluster.nodes[0]
-        .server()
+    let () = cluster
+        .server(0)
         .client()
         .zadd(queue_name(), distant, 1)
         .unwrap();
@@ -391,7 +388,7 @@ async fn a_queue_leaves_no_tracked_key_on_the_server() {
             drop(guard);
             guard = hold(&router).await;
         }
-        let mut client = cluster.nodes[0].server().client();
+        let mut client = cluster.server(0).client();
         eventually(TEST_TIMEOUT, "nothing is tracked", || {
             let stats: String = redis::cmd("INFO").arg("stats").query(&mut client).unwrap();
             stats.contains("tracking_total_keys:0")
@@ -444,10 +441,7 @@ async fn a_call_tries_once_more_before_its_deadline() {
 async fn a_dead_head_is_evicted_while_another_client_keeps_taking_the_key() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let router = cluster.router(1).await;
-    let (mut client, name) = (
-        cluster.nodes[0].server().client(),
-        format!("ringlock:{KEY}"),
-    );
+    let (mut client, name) = (cluster.server(0).client(), format!("ringlock:{KEY}"));
     let dead = format!("{:032x}", 1);
     let () = client.set_ex(&name, "foreign", 30).unwrap();
     let () = client.zadd(queue_name(), &dead, 1).unwrap();
@@ -474,7 +468,7 @@ async fn a_shutdown_leaves_no_waiter_behind() {
     assert!(router.shutdown().await);
     // From here on the router's tasks do not run, as after an exit.
     let started = std::time::Instant::now();
-    while queued_at(cluster.nodes[0].server()) > 0 {
+    while queued_at(cluster.server(0)) > 0 {
         assert!(
             started.elapsed() < BEFORE_FALLBACK,
             "the waiter is still queued"
@@ -498,7 +492,7 @@ async fn a_caller_that_does_not_queue_yields_to_those_that_do() {
 #[tokio::test]
 async fn a_denial_inside_the_script_does_not_stall_the_waiters() {
     let cluster = Cluster::start(Arm::Redis, 1);
-    cluster.nodes[0].server().set_user("default", &["-zrem"]);
+    cluster.server(0).set_user("default", &["-zrem"]);
     let holder = hold(&cluster.router(1).await).await;
     let mut waiters = Vec::new();
     for _ in 0..3 {

@@ -95,7 +95,7 @@ async fn long_jobs_do_not_overtake_a_call_for_all_permits() {
 #[tokio::test]
 async fn a_newcomer_takes_only_the_permits_that_no_waiter_needs() {
     let cluster = Cluster::start(Arm::Redis, 1);
-    let server = cluster.nodes[0].server();
+    let server = cluster.server(0);
     let connect = async || {
         cluster
             .builder()
@@ -197,7 +197,7 @@ async fn streams_of_small_calls_do_not_starve_a_large_one() {
 #[tokio::test]
 async fn renewals_of_a_long_holder_do_not_cause_a_claim() {
     let cluster = Cluster::start(Arm::Redis, 1);
-    let server = cluster.nodes[0].server();
+    let server = cluster.server(0);
     let queue = || {
         server
             .client()

@@ -181,7 +181,7 @@ async fn needless_wake_ups_do_not_cause_each_other() {
     const RELEASED: usize = 20;
     const SPAN: Duration = Duration::from_secs(2);
     let cluster = Cluster::start(Arm::Redis, 1);
-    let server = cluster.nodes[0].server();
+    let server = cluster.server(0);
     let setting = ["SET", "tracking-table-max-keys", "10"];
     let set = redis::cmd("CONFIG")
         .arg(&setting)
@@ -240,7 +240,7 @@ async fn needless_wake_ups_do_not_cause_each_other() {
 async fn the_end_of_a_foreign_entry_is_noticed() {
     let cluster = Cluster::start(Arm::Redis, 1);
     let router = cluster.router(1).await;
-    let server = cluster.nodes[0].server();
+    let server = cluster.server(0);
     let name = format!("ringlock:{KEY}");
     let mut client = server.client();
     let entry = ["foreign", "PX", "60000"];
@@ -273,7 +273,7 @@ async fn a_flush_wakes_all_waiters() {
         total(&cluster, watched) == 2
     })
     .await;
-    let server = cluster.nodes[0].server();
+    let server = cluster.server(0);
     redis::cmd("FLUSHALL").exec(&mut server.client()).unwrap();
     for router in &routers {
         eventually(TEST_TIMEOUT, "it tries again", || {
@@ -291,7 +291,7 @@ async fn a_waiter_outlives_its_tracking_connection() {
     let router = cluster.router(1).await;
     let guard = holder.acquire(KEY).await.unwrap();
     let waiter = waiter(&cluster, &router, 1).await;
-    let server = cluster.nodes[0].server();
+    let server = cluster.server(0);
     let mut client = server.client();
     let mut tracking = || -> Option<String> {
         let list: String = redis::cmd("CLIENT").arg("LIST").query(&mut client).unwrap();

@@ -166,6 +166,11 @@ impl Cluster {
         self.nodes.iter().map(TestNode::server)
     }
 
+    /// Returns one real server. Panics if its node is in memory.
+    pub fn server(&self, index: usize) -> &RedisServer {
+        self.nodes[index].server()
+    }
+
     /// A node of a cluster in memory.
     pub fn memory(&self, index: usize) -> &MemoryNode {
         match &self.nodes[index] {
